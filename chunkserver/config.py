@@ -1,6 +1,7 @@
 """The configuration file of a chunkserver."""
 
 from ..fs.errors import Code, TideError
+from ..fs.labels import check_labels
 from ..fs.limits import MIB
 from ..fs.log import LEVELS
 from ..fs.process.config import Config, Size
@@ -20,7 +21,13 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """The name of this machine: processes on it connect by the ``unix:`` addresses."""
     capacity: Size | None = None
     """The largest part of the disk that the server uses; without it, the whole disk."""
+    labels: tuple[str, ...] = ()
+    """What it may fail together with, such as ``rack=a`` (`fs/labels.py`)."""
     log_level: str = "info"
+    identity: str = ""
+    """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    access: str = ""
+    """With an identity: the folder with the authority (`fs/access/authority_files.py`)."""
     ready_file: str = ""
     journal_segment: Size = Size(SEGMENT_BYTES)
     scrub: Size = Size(4 * MIB)
@@ -35,6 +42,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
+            ("access", bool(self.access) == bool(self.identity), "goes with identity"),
             (
                 "journal_segment",
                 self.journal_segment > RECORD_MAX_BYTES,
@@ -43,3 +51,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
         ):
             if not good:
                 raise TideError(Code.BAD_CONFIG, f"{name}: {key} {why}")
+        try:
+            check_labels(self.labels)
+        except TideError as error:
+            raise TideError(Code.BAD_CONFIG, f"{name}: labels: {error.detail}") from None

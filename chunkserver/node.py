@@ -1,16 +1,19 @@
 """One chunkserver on given ports: opens the data folder, composes the parts, listens."""
 
 import logging
+from collections.abc import Callable
 
 import trio
 
+from ..fs.access.guard import Guard
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.places import ServerPlace
 from ..fs.ports import Ports
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
-from ..fs.rpc.peer import serve
+from ..fs.rpc.peer import Handler, Peer, serve
+from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
 from .leader_fence import TermFence, load_term_fence
 from .registration import Reporter
@@ -19,6 +22,7 @@ from .requests import Service
 from .storage.format import open_folder
 from .storage.scrub import scrub
 from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, Store, run_inline
+from .write_floor import WriteFloor, load_write_floor
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +48,20 @@ async def run_node(
     await open_folder(ports.disk, identity, settings, config.data)
     until = trio.Event() if stopping is None else stopping
     fence = await load_term_fence(ports.disk)
-    reporter = Reporter(ports, identity, config.metaservers, pid)
+    floor = await load_write_floor(ports.disk)
+    capabilities = CapabilityCheck() if config.identity else None
+    reporter = Reporter(
+        ports, identity, config.metaservers, pid, floor, capabilities, labels=config.labels
+    )
     store = Store(ports.disk, ports.clock, settings, reporter.block_damaged, run_blocking)
     try:
         async with trio.open_nursery() as keeper:
             await keeper.start(store.run)
-            await _serve(config, ports, identity, store, fence, reporter, until, task_status)
+            await _serve(
+                *(config, ports, capabilities, identity, store, fence, floor, reporter),
+                until,
+                task_status,
+            )
             store.stop()
     except* TideError as group:
         raise first_error(group) from None
@@ -59,9 +71,11 @@ async def run_node(
 async def _serve(
     config: ChunkserverConfig,
     ports: Ports,
+    capabilities: CapabilityCheck | None,
     identity: Identity,
     store: Store,
     fence: TermFence,
+    floor: WriteFloor,
     reporter: Reporter,
     stopping: trio.Event,
     task_status: trio.TaskStatus[list[str]],
@@ -74,9 +88,26 @@ async def _serve(
         place = ServerPlace(config.server, config.host, addresses)
         async with trio.open_nursery() as tasks:
             peers = PeerPool(ports, identity, config.host, tasks)
-            service = Service(config.server, store, fence, peers, tasks, reporter.chunk_changed)
+            service = Service(
+                config.server,
+                config.data,
+                store,
+                fence,
+                floor,
+                peers,
+                tasks,
+                reporter.chunk_changed,
+                capabilities,
+            )
+            handler: Handler = service.handle
+            opened: Callable[[Peer], None] | None = None
+            if capabilities is not None:
+                guard = Guard(config.cluster, ports.clock, capabilities.access)
+                handler = guard.handling(capabilities.handling(service.handle))
+                opened = guard.opening()
+                tasks.start_soon(guard.run)
             for listener in listeners:
-                tasks.start_soon(serve, ports, listener, identity, service.handle, tasks)
+                tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(reporter.run, place, store, fence, service.handle)
             if config.scrub:
                 tasks.start_soon(scrub, store, config.scrub)

@@ -9,20 +9,23 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from ..fs.discovery.leader_search import LeaderSearch
 from ..fs.discovery.leader_watch import Leader
 from ..fs.discovery.members import Members
 from ..fs.errors import Code, TideError
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
-from ..fs.messages.chunk import Heartbeat, Register, ReportBad, ReportChunks
+from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
 from ..fs.messages.places import ServerPlace
 from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
+from .capabilities import CapabilityCheck
+from .damage import DamageReports
 from .leader_fence import TermFence
-from .storage.chunk import DamagedError
 from .storage.store import Store
+from .write_floor import WriteFloor
 
 log = logging.getLogger(__name__)
 
@@ -36,29 +39,38 @@ class Reporter:
     """Reports to whichever metaserver leads."""
 
     def __init__(
-        self, ports: Ports, identity: Identity, metaservers: Sequence[str], pid: int
+        self,
+        ports: Ports,
+        identity: Identity,
+        metaservers: Sequence[str],
+        pid: int,
+        floor: WriteFloor,
+        capabilities: CapabilityCheck | None = None,
+        *,
+        labels: tuple[str, ...] = (),
     ) -> None:
         self._ports = ports
         self._identity = identity
         self._metaservers = metaservers
         self._pid = pid
+        self._floor = floor
+        self._capabilities = capabilities
+        self._labels = labels
         self._changed_chunks: dict[int, None] = {}
-        self._damaged_blocks: dict[tuple[int, int, int], None] = {}
         self._wake = trio.Event()
+        self._damage = DamageReports(self._wake_up)
+        self.block_damaged = self._damage.found
+        """A block does not match its checksum: report it."""
 
     # --- what to report ------------------------------------------------------------------------
 
-    def block_damaged(self, error: DamagedError) -> None:
-        """A block does not match its checksum: report it at once."""
-        known = (error.handle, error.version, error.offset)
-        if known not in self._damaged_blocks:
-            log.warning("%s", error)
-            self._damaged_blocks[known] = None
-            self._wake.set()
-
     def chunk_changed(self, handle: int) -> None:
         """A chunk is new here or has changed: report it at once."""
+        self._damage.replaced(handle)
         self._changed_chunks[handle] = None
+        self._wake_up()
+
+    def _wake_up(self) -> None:
         self._wake.set()
 
     # --- the connection to the leader ----------------------------------------------------------
@@ -70,6 +82,7 @@ class Reporter:
         members = Members(self._metaservers, place.host)
         members.led_term = fence.term
         async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._damage.complete, store)
             search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
 
             async def register(leader: Leader) -> _Registration:
@@ -93,8 +106,19 @@ class Reporter:
     ) -> _Registration:
         total_bytes, free_bytes = store.space()
         with fence.registering(peer):
-            answer = await peer.call(Register(place, self._pid, total_bytes, free_bytes))
+            request = Register(place, self._pid, total_bytes, free_bytes, self._labels)
+            try:
+                answer = await peer.call(request)
+            except TideError as error:
+                if error.code is not Code.MALFORMED or not self._labels:
+                    raise
+                # The first release knows no labels, and refuses what it does not know.
+                answer = await peer.call(replace(request, labels=()))
             await fence.accept(peer, answer.term)
+            await self._floor.set(answer.floor)
+            self._floor.heard()
+        if self._capabilities is not None:
+            self._capabilities.told(answer.keys)
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 
@@ -102,6 +126,7 @@ class Reporter:
         """Send reports and heartbeats until the leader cannot be reached: TideError."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._changed_chunks.clear()
+        self._damage.begin()
         listed: set[int] | None = set()
         while True:
             if listed is not None:
@@ -141,11 +166,18 @@ class Reporter:
                 raise
             # It answers, so it is alive: it may be confirming that it still leads.
             log.debug("%s: %s", peer.name, error)
+        else:
+            self._floor.heard()
+            if self._capabilities is not None:
+                self._capabilities.still_valid()
 
     async def _report_changes(self, peer: Peer, store: Store) -> None:
-        for known in list(self._damaged_blocks):
-            await peer.call(ReportBad(*known))
-            del self._damaged_blocks[known]
+        while (report := self._damage.take()) is not None:
+            try:
+                await peer.call(report)
+            except TideError:
+                self._damage.give_back(report)
+                raise
         # When a report fails, the next registration reports all chunks.
         changed, self._changed_chunks = self._changed_chunks, {}
         reports = store.reports(changed)

@@ -12,28 +12,40 @@ from ..fs.ids import ChunkHandle, ChunkVersion
 from ..fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ..fs.messages.base import Done, Request
 from ..fs.messages.chunk import (
+    BlockSums,
     ChunkData,
     ChunkDigest,
+    ChunkFile,
     CloneChunk,
     Cloned,
     CopyChunk,
     DeleteChunks,
     DigestChunk,
+    FetchAhead,
+    GetBlockSums,
+    LocateChunk,
+    ReadAll,
     ReadChunk,
+    SetKeys,
     SetVersion,
+    SetWriteFloor,
     SyncChunk,
     WriteChunk,
 )
 from ..fs.messages.hello import METASERVER
 from ..fs.rpc.peer import Incoming
+from .capabilities import CapabilityCheck
 from .leader_fence import TermFence
 from .replication.clone_chunk import clone_chunk
 from .replication.copy_chunk import copy_chunk
+from .replication.fetch_ahead import FetchedAhead
 from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
-from .storage.chunk_format import digest_of
+from .storage.chunk_format import DATA_START, digest_of
+from .storage.read_all import read_all
 from .storage.store import Store, stale_version
+from .write_floor import WriteFloor
 
 log = logging.getLogger(__name__)
 
@@ -44,37 +56,51 @@ CLONES_MAX = 4
 
 
 class Service:
-    """Dispatches requests. ``on_chunk_changed``: the metaserver must hear of this chunk."""
+    """Dispatches requests. ``folder``: of the store. ``on_chunk_changed``: the metaserver must hear
+    of this chunk."""
 
     def __init__(
         self,
         server: int,
+        folder: str,
         store: Store,
         fence: TermFence,
+        floor: WriteFloor,
         peers: PeerPool,
         tasks: trio.Nursery,
         on_chunk_changed: Callable[[int], None],
+        capabilities: CapabilityCheck | None = None,
     ) -> None:
         self._server = server
+        self._folder = folder
         self._store = store
         self._fence = fence
+        self._floor = floor
         self._peers = peers
         self._write_order = WriteOrder()
         self._on_chunk_changed = on_chunk_changed
+        self._capabilities = capabilities
         self._copies = trio.CapacityLimiter(COPIES_MAX)
+        self._ahead = FetchedAhead(store, peers, tasks)
         self._clones = trio.CapacityLimiter(CLONES_MAX)
-        write_chain = WriteChain(server, store, self._write_order, peers, tasks)
+        write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
         self._handlers: dict[type[Request[Any]], Handler] = {
             ReadChunk: self._read,
             WriteChunk: write_chain.handle,
             SyncChunk: self._sync,
             CloneChunk: self._clone,
+            LocateChunk: self._locate,
+            GetBlockSums: self._get_block_sums,
         }
         self._leader_handlers: dict[type[Request[Any]], Callable[[Incoming], Awaitable[None]]] = {
             SetVersion: self._set_version,
             DeleteChunks: self._delete,
             CopyChunk: self._copy,
+            FetchAhead: self._fetch_ahead,
             DigestChunk: self._digest,
+            ReadAll: self._read_all,
+            SetKeys: self._set_keys,
+            SetWriteFloor: self._set_write_floor,
         }
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
@@ -107,6 +133,19 @@ class Service:
         await self._fence.check(incoming.peer)
         await self._leader_handlers[type(incoming.request)](incoming)
 
+    async def _set_keys(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, SetKeys)
+        if self._capabilities is not None:
+            self._capabilities.told(request.keys)
+        incoming.reply(Done())
+
+    async def _set_write_floor(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, SetWriteFloor)
+        await self._floor.set(request.version)
+        incoming.reply(Done())
+
     # --- bytes ---------------------------------------------------------------------------------
 
     def _read(self, incoming: Incoming) -> Awaitable[None] | None:
@@ -131,6 +170,14 @@ class Service:
         data = await self._store.read(request.handle, request.offset, request.length)
         version = self._recent_version(request.handle, request.version)
         incoming.reply(ChunkData(version, self._store.lost(request.handle)), [data])
+
+    async def _locate(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, LocateChunk)
+        self._recent_version(request.handle, request.version)
+        with await self._store.table.load(request.handle) as chunk:
+            found = ChunkFile(f"{self._folder}/{chunk.path}", DATA_START, chunk.length)
+            incoming.reply(found, [chunk.sums.tobytes()])
 
     async def _sync(self, incoming: Incoming) -> None:
         request = incoming.request
@@ -172,6 +219,26 @@ class Service:
             self._on_chunk_changed(request.handle)
         incoming.reply(Done())
 
+    async def _get_block_sums(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, GetBlockSums)
+        version = self._recent_version(request.handle, request.version)
+        if version != request.version:
+            raise stale_version(request.handle, version, f"{request.version:x}")
+        with await self._store.table.load(request.handle) as chunk:
+            async with chunk.lock:  # writes at older versions are complete
+                lost = self._store.lost(request.handle)
+                incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
+
+    async def _fetch_ahead(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, FetchAhead)
+        if not request.sources or request.bytes_per_s < 1:
+            raise TideError(Code.INVALID, "fetching needs a source and a speed")
+        handle = ChunkHandle(request.handle)
+        await self._ahead.fetch(handle, request.sources, request.bytes_per_s)
+        incoming.reply(Done())
+
     async def _digest(self, incoming: Incoming) -> None:
         request = incoming.request
         assert isinstance(request, DigestChunk)
@@ -179,6 +246,11 @@ class Service:
         with await self._store.table.load(request.handle) as chunk:
             async with chunk.lock:  # writes at older versions are complete
                 incoming.reply(ChunkDigest(digest_of(chunk.sums)))
+
+    async def _read_all(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, ReadAll)
+        incoming.reply(await read_all(self._store, request))
 
     async def _delete(self, incoming: Incoming) -> None:
         request = incoming.request
@@ -192,7 +264,8 @@ class Service:
         assert isinstance(request, CopyChunk)
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         async with self._copies:
-            await copy_chunk(self._store, self._peers, handle, version, request.sources)
+            if not await self._ahead.complete(handle, version, request.sources):
+                await copy_chunk(self._store, self._peers, handle, version, request.sources)
         # The metaserver grants no writes to a chunk while it is copied: the first one is still to
         # come.
         self._write_order.begin(handle, version)

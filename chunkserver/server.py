@@ -6,6 +6,7 @@ import resource
 import click
 import trio
 
+from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
 from ..fs.messages.hello import CHUNKSERVER
@@ -52,6 +53,8 @@ async def _run_server(config_path: str) -> None:
     allow_many_files()
     with locked(config.data, CHUNKSERVER):
         ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
+        if config.identity:
+            ports, _ = secured(ports, config.identity, RealDisk(config.access))
         stopping = trio.Event()
         try:
             async with trio.open_nursery() as nursery:

@@ -78,6 +78,7 @@ class Client:
         self,
         meta: MetaClient,
         connections: Connections,
+        chunks: ChunkClient,
         vfs: Vfs,
         tasks: trio.Nursery,
         disconnection: Disconnection | None = None,
@@ -86,6 +87,7 @@ class Client:
         self.meta = meta
         self.vfs = vfs
         self._connections = connections
+        self._chunks = chunks
         self._tasks = tasks
 
     @property
@@ -111,6 +113,7 @@ class Client:
             with trio.CancelScope(shield=True):
                 await self.meta.close()
             self._connections.close()
+            self._chunks.close()
             self._tasks.cancel_scope.cancel()
 
 
@@ -152,11 +155,12 @@ async def open_client(
     servers = None if local is None else local.servers(ports, meta)
     overview = None
     if local is not None and servers is not None:
-        overview = Overview(local, servers.connectivity, ports.clock)
+        overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
+    chunks = ChunkClient(ports, servers or meta, connections, identity.host)
     environment = Environment(
         servers or meta,
-        ChunkClient(ports, servers or meta, connections, identity.host),
+        chunks,
         ports.clock,
         mode,
         tasks,
@@ -198,8 +202,8 @@ async def open_client(
         tasks.start_soon(send)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
         disconnection = Disconnection(local, servers, containers, sender, hoard, overview)
-        return Client(meta, connections, vfs, tasks, disconnection)
-    return Client(meta, connections, vfs, tasks)
+        return Client(meta, connections, chunks, vfs, tasks, disconnection)
+    return Client(meta, connections, chunks, vfs, tasks)
 
 
 async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: int) -> str:

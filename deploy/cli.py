@@ -20,11 +20,20 @@ COMMANDS = {
     "up": (".commands.up", "Start a cluster on this machine, stored in a folder"),
     "down": (".commands.down", "Stop a cluster on this machine"),
     "status": (".commands.status", "Show servers, free space, missing copies and problems"),
+    "fsck": (
+        ".commands.fsck",
+        "Check names, counters, copies and checksums while files are used; --repair",
+    ),
     "cluster": (
         ".commands.cluster",
         "Show the group of metaservers; add, remove or replace members",
     ),
+    "access": (".commands.access", "Let other machines use a cluster on this one, and nobody else"),
+    "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
+    "join": (".commands.invite", "Have servers of another machine's cluster on this one"),
     "volume": (".commands.volume", "Manage volumes: directories with a quota, copies and a mode"),
+    "snapshot": (".commands.snapshot", "Keep directories as they are: .snapshots/NAME"),
+    "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
     "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),
     "why": (
@@ -52,10 +61,15 @@ COMMANDS = {
         ".commands.install_helpers",
         "Make TideFS known to mount(8), umount(8) and /etc/fstab",
     ),
+    "chunkserver": (
+        ".commands.chunkserver",
+        "Show chunkservers; add, drain or remove them; --config FILE: run one in the foreground",
+    ),
     "metaserver": ("..metaserver.server", "Run one metaserver in the foreground"),
-    "chunkserver": ("..chunkserver.server", "Run one chunkserver in the foreground"),
 }
 """The module of each subcommand, and its line in ``tidefs --help``, which imports none."""
+SERVER = "chunkserver", "..chunkserver.server"
+"""With --config this command is a server, and imports nothing that servers do not need."""
 
 
 class Commands(click.Group):
@@ -67,13 +81,16 @@ class Commands(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """The click command with this name in its module."""
-        if cmd_name not in COMMANDS:
-            return None
-        module = import_module(COMMANDS[cmd_name][0], PACKAGE)
-        for value in vars(module).values():
-            if isinstance(value, click.Command) and value.name == cmd_name:
-                return value
-        raise AssertionError(f"{module.__name__} has no command {cmd_name}")
+        return _command(cmd_name, COMMANDS[cmd_name][0]) if cmd_name in COMMANDS else None
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """The command that these words begin with, and the rest of them."""
+        options = [word.partition("=")[0] for word in args[1:]]
+        if args[0] == SERVER[0] and "--config" in options:
+            return args[0], _command(*SERVER), args[1:]
+        return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the subcommand; errors become a sentence and an exit code."""
@@ -92,6 +109,15 @@ class Commands(click.Group):
         """The list in ``--help``."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, line) for name, (_, line) in COMMANDS.items()])
+
+
+def _command(name: str, module_name: str) -> click.Command:
+    """The click command with this name in a module."""
+    module = import_module(module_name, PACKAGE)
+    for value in vars(module).values():
+        if isinstance(value, click.Command) and value.name == name:
+            return value
+    raise AssertionError(f"{module.__name__} has no command {name}")
 
 
 @click.command(

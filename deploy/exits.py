@@ -84,6 +84,9 @@ _REASON_IS_THE_CODE = {
 
 def failure_of(error: TideError) -> Failure:
     """The Failure for a TideError."""
+    if error.code is Code.UNKNOWN_METHOD:
+        words = "the servers run an earlier release, which cannot do this: upgrade them first"
+        return Failure(Exit.WRONG, words)
     named = error.code in _REASON_IS_THE_CODE or not error.detail
     return Failure(_OF_CODE.get(error.code, Exit.WRONG), str(error) if named else error.detail)
 

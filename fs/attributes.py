@@ -45,3 +45,19 @@ class Attributes(Message):
     data_version: int
     has_xattrs: bool = True  # False: it has neither extended attributes nor an access control list
     caching: str = ""  # the caching mode that was set for this directory
+
+
+def was_only_marked(before: Attributes, now: Attributes) -> bool:
+    """Whether nobody has changed a file since, though it has another version.
+
+    When the session of a mount ends that had a file for itself, the metaservers raise the versions
+    of the file, so that everybody reads it again (`metaserver/state/operations/chunks.py`). Every
+    change has a ctime of its own."""
+    marks = now.change - before.change
+    return (
+        now.kind is Kind.FILE
+        and marks > 0
+        and marks == now.data_version - before.data_version
+        and (now.ctime_ns, now.mtime_ns, now.size)
+        == (before.ctime_ns, before.mtime_ns, before.size)
+    )

@@ -67,6 +67,7 @@ class Code(IntEnum):
     OUT_OF_ORDER = 63
     REPLICA_FAILED = 64
     LAYOUT_CHANGED = 65
+    NO_CAPABILITY = 66
 
     # This machine.
     CORRUPT = 80
@@ -135,6 +136,7 @@ TABLE: dict[Code, Row] = {
     Code.OUT_OF_ORDER: Row(errno.EIO, True, "the replica missed an earlier write"),
     Code.REPLICA_FAILED: Row(errno.EIO, True, "a replica failed"),
     Code.LAYOUT_CHANGED: Row(errno.EIO, True, "the layout of the file has changed"),
+    Code.NO_CAPABILITY: Row(errno.EIO, True, "the client may not use the chunk, or no more"),
     Code.CORRUPT: Row(errno.EIO, False, "stored data is damaged"),
     Code.BAD_CONFIG: Row(errno.EINVAL, False, "the configuration is not valid"),
     Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the folder does not belong to this server"),

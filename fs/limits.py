@@ -108,12 +108,16 @@ CHECKSUM_BLOCK_BYTES = 64 * KIB
 BLOCKS_PER_CHUNK = CHUNK_BYTES // CHECKSUM_BLOCK_BYTES
 LAYOUT_CHUNKS_MAX = 64
 EXTENT_CHUNKS_MAX = 4_096  # examined by one GetExtents
+# of a shorter chunk that is moved nobody notices how long it cannot be written
+FETCHED_AHEAD_MIN_BYTES = 1 * MIB
+MOVE_BYTES_PER_S = 32 * MIB  # to empty or to level chunkservers, all moves together
 REPLICAS_DEFAULT = 3
 REPLICAS_MIN_DURING_REPAIR = 2
 HANDLES_PER_RESERVATION = 1 << 20
 REPORT_CHUNKS_PER_MESSAGE = 2_000  # some 10 ms of the leader
 HEARTBEAT_MS = 1_000
 CHUNKSERVER_DEAD_MS = 5_000
+TRASH_MS = 24 * 3_600_000  # what was deleted is kept
 GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
 
 # The operation log.

@@ -25,6 +25,14 @@ FILE_MAX_BYTES = 1 << 53
 VOLUME_NAME_MAX = 64  # characters
 VOLUMES_MAX = 1_000  # searched for a name, and listed in one reply
 
+# Snapshots. To read from one takes a lookup for each one after it that has changes.
+SNAPSHOTS_MAX = 1_000
+SCHEDULED_MAX = 400  # of a kind, and of one directory
+
+# Machines with access. All of them are looked at to find one by its name.
+ACCESS_NAME_MAX = 64  # characters
+ACCESSES_MAX = 4_096
+
 # Chunks.
 CHUNK_BYTES = 64 * _MIB
 REPLICAS_MAX = 9

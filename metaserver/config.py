@@ -11,12 +11,14 @@ from ..fs.limits import (
     LOG_RECORD_MAX_BYTES,
     LOG_SEGMENT_BYTES,
     MEMBERS_MAX,
+    MOVE_BYTES_PER_S,
     RAFT_ELECTION_MIN_MS,
     RAFT_HEARTBEAT_MS,
     REPLICAS_DEFAULT,
     REPLICAS_MAX,
     REPLICAS_MIN_DURING_REPAIR,
     SESSION_LEASE_MS,
+    TRASH_MS,
 )
 from ..fs.log import LEVELS
 from ..fs.messages.places import ServerPlace
@@ -50,6 +52,10 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     replicas: int = REPLICAS_DEFAULT
     """For a cluster that this start formats. Later the state has it."""
     log_level: str = "info"
+    identity: str = ""
+    """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    access: str = ""
+    """With an identity: the folder with the authority (`fs/access/authority_files.py`)."""
     ready_file: str = ""
     root_mode: int = 0o755
     root_uid: int = 0
@@ -62,7 +68,15 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     repair_after: Duration = Duration(2 * CHUNKSERVER_DEAD_MS)
     """The copies of a chunkserver that is down for so long are replaced, and no earlier than that
     after a start."""
+    domain_label: str = "rack"
+    """Chunkservers with the same value of this label may fail together, so the copies of a chunk
+    are put on others, if possible."""
+    move_rate: Size = Size(MOVE_BYTES_PER_S)
+    """How many bytes a second are copied to move chunks between chunkservers; 0: none are moved."""
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
+    trash: Duration = Duration(TRASH_MS)
+    """For so long what is deleted is kept, in volumes for which nothing was set. The first leader
+    puts it into the state, and later the state has it."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR
     checkpoint_entries: int = CHECKPOINT_ENTRIES
     log_segment: Size = Size(LOG_SEGMENT_BYTES)
@@ -77,6 +91,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("replicas", 0 < self.replicas <= REPLICAS_MAX, f"must be 1 to {REPLICAS_MAX}"),
             ("replicas_min", self.replicas_min > 0, "must be at least 1"),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
+            ("access", bool(self.access) == bool(self.identity), "goes with identity"),
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),
             ("log_segment", self.log_segment > LOG_RECORD_MAX_BYTES, _SEGMENT),
             ("raft_heartbeat", self.raft_heartbeat > 0, "must be at least 1ms"),

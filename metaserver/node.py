@@ -5,16 +5,18 @@ tables that are made from the state.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import trio
 
+from ..fs.access.authority_files import AuthorityFiles
+from ..fs.access.guard import Guard
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
 from ..fs.ports import Ports
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
-from ..fs.rpc.peer import Peer, serve
+from ..fs.rpc.peer import Handler, Peer, serve
 from .config import MetaserverConfig
 from .raft.contract import Envelope
 from .replication.checkpointer import Checkpointer
@@ -26,6 +28,7 @@ from .replication.peers.snapshot_sender import SnapshotSender
 from .replication.peers.transport import Transport
 from .replication.start import start_driver
 from .replication.upgrade import Upgrade
+from .service.admission import Admission
 from .service.member_status import MemberView
 from .service.router import Router
 from .service.term import Term
@@ -42,6 +45,7 @@ async def run_node(
     config: MetaserverConfig,
     ports: Ports,
     stores: Stores,
+    access: AuthorityFiles | None = None,
     *,
     pid: int = 0,
     stopping: trio.Event | None = None,
@@ -50,7 +54,8 @@ async def run_node(
     """Serve until ``stopping`` is set (a leader then hands over first), or until cancelled.
 
     It is started when it listens, whichever member leads; the value is its addresses. A member that
-    is alone in its group had time to become its leader by then.
+    is alone in its group had time to become its leader by then. ``access``: None: everybody may use
+    the server.
 
     TideError: FOREIGN_FOLDER or CORRUPT for what is in the data folder, INVALID for an address
     that cannot be listened on, DEVICE_ERROR when the disk of the log fails.
@@ -66,7 +71,9 @@ async def run_node(
         for address in config.listen:
             listeners.append(await ports.network.listen(address))
         async with trio.open_nursery() as nursery:
-            node = _Node(config, ports, recovered, driver, receiver, listeners, pid, nursery)
+            node = _Node(
+                config, ports, recovered, driver, receiver, listeners, access, pid, nursery
+            )
             await node.start(listeners)
             await node.wait_if_alone()
             log.info("listening on %s", ", ".join(node.addresses))
@@ -103,6 +110,7 @@ class _Node:
         driver: Driver,
         receiver: SnapshotReceiver,
         listeners: Sequence[Listener],
+        access: AuthorityFiles | None,
         pid: int,
         nursery: trio.Nursery,
     ) -> None:
@@ -136,7 +144,13 @@ class _Node:
         self._view = MemberView(
             config, driver, self._checkpointer, self._sender, ports.clock, self.addresses, pid
         )
-        self._router = Router(driver, self._transport, receiver, self._view)
+        self._admission, self._guard = None, None
+        if access is not None:
+            self._admission = Admission(config.cluster, driver, self._transport, access)
+            self._guard = Guard(config.cluster, ports.clock, self._admission.access)
+        self._router = Router(
+            driver, self._transport, receiver, self._view, ports.clock, self._admission
+        )
 
     async def start(self, listeners: Sequence[Listener]) -> None:
         """Begin everything that runs as long as the process."""
@@ -148,9 +162,13 @@ class _Node:
             self._upgrade.run,
             self._sender.run,  # also before a term is led: it may take a snapshot to commit
             self._router.keep_announcing_members,
+            self._router.state_checks.run,
             self._keep_leading,
         ):
             self._nursery.start_soon(task)
+        if self._guard is not None and self._admission is not None:
+            self._nursery.start_soon(self._guard.run)
+            self._nursery.start_soon(self._admission.run)
         for listener in listeners:
             self._nursery.start_soon(self._serve, listener)
 
@@ -167,9 +185,11 @@ class _Node:
             await self._router.hand_over()
 
     async def _serve(self, listener: Listener) -> None:
-        await serve(
-            self._ports, listener, self._identity, self._router.handle, self._nursery, self._opened
-        )
+        handler: Handler = self._router.handle
+        opened: Callable[[Peer], None] = self._opened
+        if self._guard is not None:
+            handler, opened = self._guard.handling(handler), self._guard.opening(opened)
+        await serve(self._ports, listener, self._identity, handler, self._nursery, opened)
 
     def _opened(self, peer: Peer) -> None:
         self._router.opened(peer)

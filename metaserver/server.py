@@ -5,6 +5,8 @@ import os
 import click
 import trio
 
+from ..fs.access.authority_files import AuthorityFiles
+from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
 from ..fs.messages.hello import METASERVER
@@ -87,7 +89,9 @@ async def _run_server(config_path: str) -> None:
     folder = config.data
     with locked(folder, METASERVER):
         disk = RealDisk(folder)
-        ports = Ports(RealClock(), RealRandomness(), disk, RealNetwork())
+        ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
+        if config.identity:
+            ports, access = secured(ports, config.identity, RealDisk(config.access))
         stores = LmdbStores(disk, folder, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 
@@ -98,7 +102,7 @@ async def _run_server(config_path: str) -> None:
         async with trio.open_nursery() as nursery:
             await nursery.start(stop_at_signal, stop)
             with starting:
-                addresses = await nursery.start(_run_node, config, ports, stores, stopping)
+                addresses = await nursery.start(_run_node, config, ports, stores, access, stopping)
                 tell_ready(config.ready_file, addresses)
 
 
@@ -106,10 +110,14 @@ async def _run_node(
     config: MetaserverConfig,
     ports: Ports,
     stores: LmdbStores,
+    access: AuthorityFiles | None,
     stopping: trio.Event,
     *,
     task_status: trio.TaskStatus[list[str]],
 ) -> None:
     await run_node(
-        config, ports, stores, pid=os.getpid(), stopping=stopping, task_status=task_status
+        *(config, ports, stores, access),
+        pid=os.getpid(),
+        stopping=stopping,
+        task_status=task_status,
     )

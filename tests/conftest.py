@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import json
+import logging
 import os
 import signal
 import subprocess
@@ -194,6 +195,16 @@ def _same_order(request):
     as long as time is virtual."""
     if IS_QUICK:
         trio_loop._r.seed(request.node.nodeid)
+
+
+@pytest.fixture(autouse=True)
+def _same_logging():
+    """A command that runs in this process sets up its logging, which later tests must not get."""
+    root = logging.getLogger()
+    handlers, level = list(root.handlers), root.level
+    yield
+    root.handlers[:] = handlers
+    root.setLevel(level)
 
 
 @pytest.fixture(scope="session")

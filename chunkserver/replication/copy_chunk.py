@@ -1,8 +1,16 @@
-"""CopyChunk: copy a chunk from another replica, with a check of every byte."""
+"""CopyChunk: copy a chunk from another replica, with a check of every byte.
+
+All replicas may be damaged, each in another place. Then the copy is put together from the good
+blocks of all of them, and of the replica that it replaces.
+"""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import NamedTuple, TypeAlias
 
+from ...fs.chunk_blocks import BLOCK_BYTES
+from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES
@@ -16,6 +24,18 @@ from .peers import PeerPool
 log = logging.getLogger(__name__)
 
 
+class Piece(NamedTuple):
+    """Bytes of a replica. ``lost``: the newest version at which it may have lost some in a
+    crash."""
+
+    data: Buffer
+    lost: int
+
+
+Read: TypeAlias = Callable[[int, int], Awaitable[Piece]]
+"""Reads from a replica at the version of the copy: offset, length. Fewer bytes: it ends there."""
+
+
 async def copy_chunk(
     store: Store,
     peers: PeerPool,
@@ -25,56 +45,93 @@ async def copy_chunk(
 ) -> None:
     """Store the chunk at ``version``, on stable storage. The last error when all sources fail."""
     last = TideError(Code.NO_CHUNK, f"chunk {handle:016x}: no source was named")
-    for source in sources:
+    reads: list[Read] = [partial(_fetch, peers, handle, version, source) for source in sources]
+    damaged: list[Read] = []
+    for read in reads:
         try:
-            await _copy_from(store, peers, handle, version, source)
+            await _copy(store, handle, version, read)
         except TideError as error:
             if error.code in (Code.NO_SPACE, Code.BUSY):
                 raise
-            log.info("copying chunk %016x from %016x failed: %s", handle, source.server, error)
+            log.info("copying chunk %016x failed: %s", handle, error)
             last = error
+            if error.code is Code.BAD_CHECKSUM:
+                damaged.append(read)
         else:
             return
-    raise last
+    if not damaged:
+        raise last
+    own = partial(_read_own, store, handle, version)
+    await _copy(store, handle, version, partial(_read_any, [*damaged, own]))
+    log.info("chunk %016x was put together from %d damaged replicas", handle, len(damaged))
 
 
-async def _copy_from(
-    store: Store,
-    peers: PeerPool,
-    handle: ChunkHandle,
-    version: ChunkVersion,
-    source: ServerPlace,
-) -> None:
+async def _copy(store: Store, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
     store.check_room(0)
     staged = store.stage(handle, version)
     try:
-        await _fetch(store, peers, handle, version, source, staged)
+        await _fill(store, staged, read)
         await staged.commit()
     finally:
         staged.close()
 
 
+async def _fill(store: Store, staged: StagedChunk, read: Read) -> None:
+    """Add pieces until one is shorter than requested, which is the last."""
+    for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
+        data, lost = await read(offset, PIECE_BYTES)
+        store.check_room(len(data))
+        staged.add(memoryview(data))
+        staged.lost = max(staged.lost, lost)
+        if len(data) < PIECE_BYTES:
+            return
+
+
 async def _fetch(
-    store: Store,
     peers: PeerPool,
     handle: ChunkHandle,
     version: ChunkVersion,
     source: ServerPlace,
-    staged: StagedChunk,
-) -> None:
-    """Fetch pieces until one is shorter than requested, which is the last.
+    offset: int,
+    length: int,
+) -> Piece:
+    """From another server, which checks its blocks when it reads them. The RPC frames have
+    checksums."""
+    reply, data = await peers.exchange(source, ReadChunk(handle, version, offset, length))
+    if reply.version != version:
+        raise stale_version(
+            handle, reply.version, f"{version:x} of {server_name(ServerId(source.server))}"
+        )
+    return Piece(data, reply.lost)
 
-    The source checks its blocks when it reads them, and the RPC frames have checksums.
-    """
-    for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
-        request = ReadChunk(handle, version, offset, PIECE_BYTES)
-        reply, data = await peers.exchange(source, request)
-        if reply.version != version:
-            raise stale_version(
-                handle, reply.version, f"{version:x} of {server_name(ServerId(source.server))}"
-            )
-        store.check_room(len(data))
-        staged.add(data)
-        staged.lost = max(staged.lost, reply.lost)
-        if len(data) < PIECE_BYTES:
-            return
+
+async def _read_own(
+    store: Store, handle: ChunkHandle, version: ChunkVersion, offset: int, length: int
+) -> Piece:
+    """From the replica on this server."""
+    data = await store.read(handle, offset, length)
+    found = store.version(handle)
+    if found != version:
+        raise stale_version(handle, found or 0, f"{version:x}")
+    return Piece(data, store.lost(handle))
+
+
+async def _read_any(reads: Sequence[Read], offset: int, length: int) -> Piece:
+    """From the first replica that has all of it; if none has, block by block."""
+    last = TideError(Code.NO_CHUNK, "no replica is left")
+    for read in reads:
+        try:
+            return await read(offset, length)
+        except TideError as error:
+            if last.code is not Code.BAD_CHECKSUM:
+                last = error
+    if last.code is not Code.BAD_CHECKSUM or length <= BLOCK_BYTES:
+        raise last
+    data, lost = bytearray(), 0
+    for start in range(offset, offset + length, BLOCK_BYTES):
+        block = await _read_any(reads, start, BLOCK_BYTES)
+        data += block.data
+        lost = max(lost, block.lost)
+        if len(block.data) < BLOCK_BYTES:
+            break
+    return Piece(data, lost)

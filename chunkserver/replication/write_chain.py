@@ -8,7 +8,7 @@ later writes to that chunk wait behind it.
 """
 
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeAlias
 
@@ -98,8 +98,11 @@ class WriteChain:
         write_order: WriteOrder,
         peers: PeerPool,
         tasks: trio.Nursery,
+        check_version: Callable[[int, int], None],
     ) -> None:
+        """``check_version`` raises when a chunk must not be written at a version."""
         self._server = server
+        self._check_version = check_version
         self._tasks = tasks
         self._store = store
         self._write_order = write_order
@@ -130,6 +133,7 @@ class WriteChain:
 
     def _admit(self, request: WriteChunk, length: int) -> int:
         """The serial number of the write. After a TideError nothing has changed."""
+        self._check_version(request.handle, request.version)
         self._write_order.check_fence(request.handle, request.version, request.fence)
         version = self._store.version(request.handle)
         if version is None:

@@ -21,20 +21,12 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import File
-from .chunk_format import (
-    BLOCK_BYTES,
-    DATA_START,
-    Header,
-    Span,
-    block_sum,
-    blocks_below,
-    chunk_path,
-    spans,
-)
+from .chunk_format import DATA_START, Header, Span, chunk_path, spans
 
 PARTIAL_BLOCKS_MAX = 2
 """A write covers at most two blocks partly."""

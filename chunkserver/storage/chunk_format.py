@@ -11,11 +11,11 @@ from array import array
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.codec import Buffer, checksum, checksum_of
 from ...fs.ids import ChunkHandle, ChunkVersion
-from ...fs.limits import BLOCKS_PER_CHUNK, CHECKSUM_BLOCK_BYTES
+from ...fs.limits import BLOCKS_PER_CHUNK
 
-BLOCK_BYTES = CHECKSUM_BLOCK_BYTES
 DATA_START = BLOCK_BYTES
 FOLDERS = 256
 
@@ -23,12 +23,12 @@ CHUNKS = "chunks"
 INCOMING = "incoming"
 DAMAGED = "damaged"
 
-ZEROS = memoryview(bytes(BLOCK_BYTES))
-
 _MAGIC = b"TFchunk1"
 _HEADER = struct.Struct("<8s5Q2IQ")
 HEADER_MAX_BYTES = _HEADER.size + 8 * BLOCKS_PER_CHUNK
 assert HEADER_MAX_BYTES <= DATA_START
+HEADER_OFFSET = -DATA_START
+"""Where the header is, counted from the first byte of the chunk: for reports of damage."""
 
 _CLEAN = 1
 _SUSPECT = 2
@@ -71,21 +71,6 @@ def spans(offset: int, length: int) -> Iterator[Span]:
     for block in range(offset // BLOCK_BYTES, blocks_below(end)):
         base = block * BLOCK_BYTES
         yield Span(block, max(offset - base, 0), min(end - base, BLOCK_BYTES))
-
-
-def blocks_below(end: int) -> int:
-    """How many blocks the first ``end`` bytes of a chunk take."""
-    return -(-end // BLOCK_BYTES)
-
-
-def block_sum(content: Buffer) -> int:
-    """The checksum of a block that begins with ``content`` and is zero behind it.
-
-    It is never 0, which stands for a block without a checksum.
-    """
-    if len(content) == BLOCK_BYTES:
-        return checksum(content) or 1
-    return checksum_of((content, ZEROS[len(content) :])) or 1
 
 
 def digest_of(sums: "array[int]") -> int:

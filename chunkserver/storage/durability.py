@@ -13,13 +13,14 @@ from functools import partial
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from .chunk import Chunk, DamagedError
-from .chunk_format import BLOCK_BYTES, DATA_START, chunk_folder
+from .chunk_format import DATA_START, chunk_folder
 from .chunk_table import ChunkTable
 from .journal import Journal
 from .journal_format import Kind, sync_body, write_body

@@ -9,11 +9,12 @@ import logging
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.errors import TideError
 from ...fs.ids import ChunkHandle
 from ...fs.ports.disk import Disk
 from . import recovery
-from .chunk_format import BLOCK_BYTES, DATA_START, chunk_path
+from .chunk_format import DATA_START, chunk_path
 from .chunk_table import ChunkTable, Entry
 from .durability import Checkpointer
 

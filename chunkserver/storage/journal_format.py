@@ -16,9 +16,10 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
+from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.codec import Buffer, checksum, checksum_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
-from .chunk_format import BLOCK_BYTES, HEADER_MAX_BYTES, blocks_below
+from .chunk_format import HEADER_MAX_BYTES
 
 JOURNAL = "journal"
 SEGMENT_START = 64

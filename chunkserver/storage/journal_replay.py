@@ -10,9 +10,10 @@ from array import array
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
-from .chunk_format import BLOCK_BYTES, Header, blocks_below, unpack_header
+from .chunk_format import Header, unpack_header
 from .journal_format import (
     SEGMENT_START,
     Kind,

@@ -10,21 +10,19 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import replace_file
 from .chunk import Chunk
 from .chunk_format import (
-    BLOCK_BYTES,
     CHUNKS,
     DAMAGED,
     DATA_START,
     HEADER_MAX_BYTES,
     INCOMING,
     Header,
-    block_sum,
-    blocks_below,
     chunk_folder,
     chunk_path,
     handle_of,

@@ -1,11 +1,14 @@
-"""The scrub: a slow background read of all chunks, which finds damaged blocks in time."""
+"""Reading whole chunks to find their damaged blocks: the scrub does so slowly, all the time."""
 
 import logging
+from collections.abc import Awaitable, Callable
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, MIB
+from .chunk import DamagedError
 from .store import Store
 
 log = logging.getLogger(__name__)
@@ -17,25 +20,55 @@ ROUND_MIN_S = 3600.0
 
 async def scrub(store: Store, bytes_per_s: int) -> None:
     """Read all chunks, round after round, until cancelled."""
+
+    async def pause() -> None:
+        await trio.sleep(PIECE_BYTES / bytes_per_s)
+
     await store.inventory.complete.wait()
     while True:
         next_round = trio.current_time() + ROUND_MIN_S
         for handle in sorted(store.table.index):
-            await scrub_chunk(store, handle, bytes_per_s)
+            try:
+                await damaged_blocks(store, handle, pause)
+            except TideError as error:
+                if error.code is not Code.NO_CHUNK:
+                    log.warning("scrub: %s", error)
         await trio.sleep_until(next_round)
 
 
-async def scrub_chunk(store: Store, handle: int, bytes_per_s: int) -> None:
-    """Read one chunk; the store checks it and reports damaged blocks."""
-    for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
-        await trio.sleep(PIECE_BYTES / bytes_per_s)
-        try:
-            data = await store.read(handle, offset, PIECE_BYTES)
-        except TideError as error:
-            if error.code is Code.BAD_CHECKSUM:
-                continue
-            if error.code is not Code.NO_CHUNK:
-                log.warning("scrub: %s", error)
-            return
-        if len(data) < PIECE_BYTES:
-            return
+async def damaged_blocks(
+    store: Store, handle: int, pause: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+) -> list[int]:
+    """Read a chunk, and return the offset of each block that does not match its checksum; that of a
+    damaged header is HEADER_OFFSET. The store reports them as well. ``pause`` comes before each
+    piece.
+
+    NO_CHUNK, DEVICE_ERROR.
+    """
+    damaged: list[int] = []
+    try:
+        await store.check_header(handle)
+    except DamagedError as error:
+        damaged.append(error.offset)
+        if store.table.get(handle) is None:
+            return damaged  # nothing can be read without the header
+    for start in range(0, CHUNK_BYTES, PIECE_BYTES):
+        await pause()
+        length = await _read(store, handle, start, PIECE_BYTES)
+        if length is None:
+            for offset in range(start, start + PIECE_BYTES, BLOCK_BYTES):
+                if await _read(store, handle, offset, BLOCK_BYTES) is None:
+                    damaged.append(offset)
+        elif length < PIECE_BYTES:
+            break
+    return damaged
+
+
+async def _read(store: Store, handle: int, offset: int, length: int) -> int | None:
+    """How many bytes there are; None: some are damaged."""
+    try:
+        return len(await store.read(handle, offset, length))
+    except TideError as error:
+        if error.code is not Code.BAD_CHECKSUM:
+            raise
+        return None

@@ -2,21 +2,12 @@
 
 from array import array
 
+from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import Disk
 from .chunk import Chunk
-from .chunk_format import (
-    BLOCK_BYTES,
-    DATA_START,
-    INCOMING,
-    Header,
-    block_sum,
-    chunk_folder,
-    chunk_path,
-    digest_of,
-    is_zero,
-)
+from .chunk_format import DATA_START, INCOMING, Header, chunk_folder, chunk_path, digest_of, is_zero
 from .chunk_table import ChunkTable
 from .durability import Checkpointer
 
@@ -59,12 +50,38 @@ class StagedChunk:
                 self._sums.append(block_sum(block))
         self._length += len(data)
 
+    def resize(self, length: int, sums: "array[int]") -> list[int]:
+        """The source has other content by now, of this length and with these checksums: the blocks
+        to ``replace``."""
+        self._length = length
+        if self._file.size() > DATA_START + length:
+            self._file.truncate(DATA_START + length)
+        wanted = [*sums[: blocks_below(length)]]
+        wanted += [0] * (blocks_below(length) - len(wanted))
+        del self._sums[len(wanted) :]
+        self._sums.extend([0] * (len(wanted) - len(self._sums)))
+        return [block for block, wants in enumerate(wanted) if self._sums[block] != wants]
+
+    def replace(self, block: int, data: memoryview) -> None:
+        """Put other bytes into a block."""
+        if is_zero(data):
+            self._sums[block] = 0
+        else:
+            self._file.write(DATA_START + block * BLOCK_BYTES, [data])
+            self._sums[block] = block_sum(data)
+
+    async def sync(self) -> None:
+        """Put what was added on stable storage, so that ``commit`` has less to do."""
+        await self._file.sync()
+
     def digest(self) -> int:
         """A checksum of the content: equal content has an equal digest."""
         return digest_of(self._sums)
 
-    async def commit(self) -> None:
-        """Make the complete copy a chunk of this server, durably, in place of an older replica."""
+    async def commit(self, version: ChunkVersion | None = None) -> None:
+        """Make the complete copy a chunk of this server, durably, in place of an older replica.
+        ``version``: if it is not the one with which it was begun."""
+        self._version = self._version if version is None else version
         self._committing = True
         await self._checkpointer.jobs.run(self._commit_or_remove)
 
@@ -78,9 +95,7 @@ class StagedChunk:
         if self._file.size() < DATA_START + self._length:
             self._file.truncate(DATA_START + self._length)
         await self._file.sync()
-        old = self._table.get(self._handle)
-        if old is None and self._table.entry(self._handle) is not None:
-            old = await self._table.load(self._handle)
+        old = await self._older()
         if old is None:
             await self._put_in_place()
             return
@@ -99,6 +114,20 @@ class StagedChunk:
                 await self._put_in_place()
             finally:
                 del self._checkpointer.pinned[self._handle]
+
+    async def _older(self) -> Chunk | None:
+        """The replica that is there."""
+        entry = self._table.entry(self._handle)
+        if entry is None:
+            return None
+        try:
+            return await self._table.load(self._handle)
+        except TideError as error:
+            if error.code is not Code.CORRUPT:
+                raise
+        # Its header is damaged. No journal record needs it: the state would be in memory.
+        self._table.remove(self._handle)
+        return None
 
     async def _put_in_place(self) -> None:
         """Write the header and rename the file. It has no journal records after ``floor``."""

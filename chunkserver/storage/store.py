@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.chunk_blocks import BLOCK_BYTES, block_sum
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
@@ -26,16 +27,16 @@ from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
 from .chunk import Chunk, DamagedError, WritePlan
 from .chunk_format import (
-    BLOCK_BYTES,
     CHUNKS,
     DATA_START,
     FOLDERS,
     HEADER_MAX_BYTES,
+    HEADER_OFFSET,
     INCOMING,
-    block_sum,
     chunk_folder,
     chunk_path,
     spans,
+    unpack_header,
 )
 from .chunk_table import ChunkTable
 from .durability import Checkpointer
@@ -328,6 +329,28 @@ class Store:
             except DamagedError as error:
                 self._report_damage(error)
                 raise
+
+    async def check_header(self, handle: int) -> None:
+        """Read the header of a chunk file again. BAD_CHECKSUM: it is damaged, which matters at the
+        next start."""
+        entry = self.table.entry(handle)
+        try:
+            with await self.table.load(handle) as chunk:
+                async with chunk.lock:
+                    # Later records have what is newer, and the next checkpoint replaces the header.
+                    is_good = bool(chunk.oldest_record) or await self._has_header(chunk.handle)
+        except TideError as error:
+            if error.code is not Code.CORRUPT:
+                raise
+            is_good = False
+        if not is_good and entry is not None:
+            damage = DamagedError(handle, entry.version, HEADER_OFFSET)
+            self._on_damage(damage)
+            raise damage
+
+    async def _has_header(self, handle: ChunkHandle) -> bool:
+        with self.table.files.using(handle) as file:
+            return unpack_header(await file.read(0, HEADER_MAX_BYTES)) is not None
 
     def _report_damage(self, error: TideError) -> None:
         if isinstance(error, DamagedError):

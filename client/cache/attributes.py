@@ -27,6 +27,7 @@ class Cached:
         "claim",
         "exclusive",
         "limited",
+        "parent",
         "promise",
         "seen_ns",
         "target",
@@ -49,6 +50,8 @@ class Cached:
         self.changing = 0
         """How many changes by this client are in flight: others may see them before the reply
         comes."""
+        self.parent = 0
+        """The directory in which it was found last."""
         self.target: bytes | None = None
         self.xattrs: dict[bytes, bytes | None] = {}
         self.xattrs_complete = False

@@ -77,6 +77,11 @@ class DentryCache:
             return ABSENT
         return found
 
+    def knows_none(self, inode: int) -> bool:
+        """Whether nothing is known about any name in a directory, but for ``..``."""
+        directory = self._directories.get(inode)
+        return directory is None or not (directory.complete or directory.names.keys() - {b".."})
+
     def inodes(self, inode: int) -> Iterator[int]:
         """The inodes of all cached names of a directory."""
         directory = self._directories.get(inode)

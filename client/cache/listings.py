@@ -17,10 +17,13 @@ from typing import NamedTuple
 from ...fs.limits import LISTED_ENTRIES_MAX
 from ...fs.messages.meta import DirectoryEntry
 
-LOOKUPS_MIN = 4
+NAMES_OF_ONE_LOOKUP = 32
+"""A directory with so few is listed when the first name in it is looked up."""
+LOOKUPS_MIN = 5
 NAMES_A_LOOKUP = 64
 """A listing costs a few microseconds a name, a lookup some hundred."""
 NAMES_LISTED_MAX = 16_384
+DIRECTORIES_COUNTED_MAX = 64
 
 
 _AFTER, _COOKIE = attrgetter("after"), attrgetter("cookie")
@@ -110,17 +113,19 @@ class Listings:
 
 
 class Lookups:
-    """Detects lookups of one name after the other in a directory: a listing costs less then, if it
-    is not too long."""
+    """Counts lookups in each directory: a listing costs less than many of them, if it is not too
+    long."""
 
     def __init__(self) -> None:
-        self._directory = 0
-        self._count = 0
+        self._counts: OrderedDict[int, int] = OrderedDict()
 
     def go_on(self, directory: int, names: int) -> bool:
         """One more lookup in a directory with so many names; whether to list it now."""
-        if directory != self._directory:
-            self._directory, self._count = directory, 0
-        self._count += 1
-        listed = min(self._count * NAMES_A_LOOKUP, NAMES_LISTED_MAX)
-        return self._count >= LOOKUPS_MIN and names <= listed
+        count = self._counts.pop(directory, 0) + 1
+        listed = min(count * NAMES_A_LOOKUP, NAMES_LISTED_MAX)
+        if count >= LOOKUPS_MIN and names <= listed:
+            return True
+        self._counts[directory] = count
+        if len(self._counts) > DIRECTORIES_COUNTED_MAX:
+            self._counts.popitem(last=False)
+        return False

@@ -30,7 +30,7 @@ from ...metaserver.state.tables.inodes import Inode
 from . import optimise, records
 from .logged import inodes_of, place_freed_by, request_of
 from .optimise import Trails
-from .records import Base, LoggedChange, Sending, Settings
+from .records import Base, LoggedChange, NewFile, Sending, Settings
 from .tree import Tree, decoded
 
 
@@ -338,7 +338,7 @@ class ChangeLog:
         base = self.base(inode) or Base(attributes, *(self._tree.place(inode) or (0, b"")))
         parent, name = place or (base.parent, base.name)
         known = base.xattrs if xattrs is None else xattrs
-        new = Base(attributes, parent, name, known)
+        new = Base(attributes, parent, name, known, sent_version=base.sent_version)
         if attributes.data_version == base.attributes.data_version:
             new = replace(new, sent_at=base.sent_at, sent_bytes=base.sent_bytes)
         self._kv.put(keys.numbered(records.BASE, inode), pack(new))
@@ -359,6 +359,18 @@ class ChangeLog:
         if base is not None and count > 0:
             new = replace(base, sent_at=at, sent_bytes=count)
             self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def was_sent(self, inode: int, version: int) -> None:
+        """The servers have the bytes that a file has here at this data version."""
+        base = self.base(inode)
+        if base is not None:
+            new = replace(base, sent_version=version)
+            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def sends_as(self, file: NewFile) -> None:
+        """The first change is about to give its name to this file."""
+        number, change = next(self.all())
+        self.put(number, replace(change, is_unclear=True, sent_as=file))
 
     # --- names that the servers have for those of this machine
 

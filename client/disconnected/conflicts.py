@@ -5,7 +5,8 @@ it under a telling name, or described here. An entry stays in the list until a p
 Pure.
 """
 
-from collections.abc import Iterable, Iterator
+import re
+from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 
 import msgspec
@@ -29,6 +30,9 @@ class Kind(StrEnum):
     MOVED = "moved/moved"
     REFUSED = "refused"
     DAMAGED = "damaged"
+
+
+LOST = "a file that was lost when this machine stopped"
 
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True):
@@ -82,6 +86,23 @@ class Conflicts:
             number, self._next = self._next, self._next + 1
         self._kv.put(keys.numbered(records.CONFLICT, number), pack(conflict))
         return number
+
+    def told(self) -> list[str]:
+        """The files that are kept for people, as far as conflicts have told of them."""
+        return [key[len(records.TOLD) :].decode() for key, _ in self._kv.scan(records.TOLD)]
+
+    def correct(self, told: Iterable[str], exists: Callable[[str], bool]) -> None:
+        """The machine has stopped. These files, which conflicts have ``told`` of, may not have been
+        on stable storage."""
+        for path in told:
+            if exists(path):
+                continue
+            for number, conflict in list(self.all()):
+                detail = re.sub(rf"{re.escape(path)}\b", LOST, conflict.detail)
+                if detail != conflict.detail:
+                    ours = "" if conflict.ours == path else conflict.ours
+                    left = replace(conflict, ours=ours, detail=detail)
+                    self._kv.put(keys.numbered(records.CONFLICT, number), pack(left))
 
     def untold(self, paths: Iterable[str]) -> list[str]:
         """Those of all files that are kept for people of which no conflict has ever told: the

@@ -183,6 +183,10 @@ class Emulator:
             self._require_xattrs(inode)
         elif isinstance(request, ReadDirectory) and not self.tree.is_complete(inode):
             raise _not_cached(f"the listing of {self.tree.path(inode)}")
+        if isinstance(request, Lookup | ReadDirectory) and not self.tree.was_listed(
+            inode, attributes.data_version
+        ):
+            self.tree.guessed.add(inode)
         try:
             message, _ = READS[type(request)](self._state, request)
         except TideError as error:

@@ -5,21 +5,22 @@ from __future__ import annotations
 from ...fs.attributes import Kind
 from ...fs.messages.mount import ConnectionStatus
 from ...fs.ports.clock import Clock
-from .connectivity import NS_PER_MS, Connectivity
+from .connectivity import NS_PER_MS
 from .local import Local
+from .servers import DisconnectableServers
 
 
 class Overview:
     """The connection of one mount, and what it could do without servers."""
 
-    def __init__(self, local: Local, connectivity: Connectivity, clock: Clock) -> None:
+    def __init__(self, local: Local, servers: DisconnectableServers, clock: Clock) -> None:
         self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
-        self._connectivity = connectivity
+        self._servers = servers
         self._clock = clock
 
     def status(self) -> ConnectionStatus:
         """The connection, and the changes that wait."""
-        connectivity = self._connectivity
+        connectivity = self._servers.connectivity
         first = next(self._log.all(), None)
         age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
         return ConnectionStatus(
@@ -42,6 +43,7 @@ class Overview:
     def missing(self, inode: int, version_held: int) -> str:
         """What this machine lacks to use an inode without servers; empty: nothing.
         ``version_held``: the data version of the bytes that are here; 0: there are none."""
+        self._servers.catch_up()
         known = self._tree.inode(inode)
         if known is None:
             return "its attributes"

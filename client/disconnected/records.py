@@ -81,7 +81,8 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     ``parent`` and ``name``: where it was found then, or where a change has put it that the servers
     have. ``xattrs``: its extended attributes, as far as they were known. ``sent_at`` and
     ``sent_bytes``: what this machine has appended to a file may be there already, at this position:
-    the answer was lost.
+    the answer was lost. ``sent_version``: the data version, here, of the bytes that the servers
+    have got last.
     """
 
     attributes: Attributes
@@ -90,6 +91,7 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     xattrs: dict[bytes, bytes] = {}
     sent_at: int = 0
     sent_bytes: int = 0
+    sent_version: int = 0
 
 
 class HoardEntry(msgspec.Struct, array_like=True, frozen=True):
@@ -102,6 +104,14 @@ class HoardEntry(msgspec.Struct, array_like=True, frozen=True):
     path: str
     priority: int
     recursive: bool
+
+
+class NewFile(msgspec.Struct, array_like=True, frozen=True):
+    """A file on the servers with the bytes of one that was created here. ``version``: the data
+    version that these have here."""
+
+    attributes: Attributes
+    version: int
 
 
 class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
@@ -124,6 +134,8 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """When the first of the changes was made that are merged in it; 0: ``time_ns``."""
     is_unclear: bool = False
     """The servers were asked for it, and the answer was lost: they may have carried it out."""
+    sent_as: NewFile | None = None
+    """The one that may have got the name of this one then."""
 
 
 class Sending(msgspec.Struct, array_like=True, frozen=True):

@@ -8,7 +8,7 @@ its promises end, and it asks for everything again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import (
     GetSessionLocks,
@@ -29,13 +30,27 @@ from ...fs.messages.locks import (
 )
 from ...fs.messages.meta import (
     Commit,
+    Create,
     Entry,
     GetAttributes,
     GetContent,
+    Link,
+    Listing,
     Lookup,
+    MakeDirectory,
+    MakeSymlink,
     Node,
     Open,
     Publish,
+    ReadDirectory,
+    Removed,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameDone,
+    SetAttributes,
+    SetXattr,
+    Unlink,
 )
 from ...fs.messages.modlog import BeginLog, Reintegrate
 from ...fs.ports.clock import Clock
@@ -64,6 +79,10 @@ FAR_NS = 3_600 * 10**9
 
 
 NEW_BYTES = (Publish, Commit)
+OF_NAMES = (
+    *(Create, MakeDirectory, MakeSymlink, Link, Unlink, RemoveDirectory, Rename),
+    *(SetXattr, RemoveXattr),
+)
 
 
 class RemoteServers(MetaServers, Protocol):
@@ -94,8 +113,9 @@ class WriteBack(Protocol):
         """This machine is about to answer itself: give it all of them, by ``take_over``."""
         ...
 
-    def go_on(self) -> None:
-        """The servers answer again."""
+    def go_on(self, guessed: Iterable[int]) -> None:
+        """The servers answer again. In the directories ``guessed`` they may have other names than
+        this machine has told, though at the same version."""
         ...
 
 
@@ -226,6 +246,8 @@ class DisconnectableServers:
 
     def _change_sides(self, after: State, now_ns: int) -> None:
         if after.emulates:
+            if not self._emulator.log.sender:  # what is in flight may still be carried out in it
+                self._emulator.log.sends_in(self.session_there)
             self.catch_up()
             if self.write_back is not None:
                 self.write_back.hand_over()
@@ -243,7 +265,7 @@ class DisconnectableServers:
             self._events.linked()
             return
         if self.write_back is not None:
-            self.write_back.go_on()
+            self.write_back.go_on(self._emulator.tree.take_guessed())
         self._open_again()
         session, self._session = self._session, self._remote.session
         self._give_locks()
@@ -397,26 +419,48 @@ class DisconnectableServers:
         try:
             reply: Any = self._emulator.answer(request, is_unclear=was_sent)
         except TideError as error:
-            is_lookup = isinstance(request, Lookup) and error.code is Code.NO_ENTRY
-            may_ask = is_lookup or error.code is Code.NOT_CACHED
+            is_lookup = isinstance(request, Lookup) and request.name not in (b".", b"..")
+            may_ask = error.code is Code.NOT_CACHED or (is_lookup and error.code is Code.NO_ENTRY)
             if self.state is State.DISCONNECTED or isinstance(request, NEW_BYTES) or not may_ask:
                 raise
             if is_lookup:  # others may have made it since the directory was listed
                 coming = self._remote.start(self.numbers.to_servers(request))
-                return then(coming, self._learner_of_name(request, error), _instead_of_none(error))
+                return then(coming, self._learner_of_name(request), _instead_of_none(error))
+            if isinstance(request, ReadDirectory) and self._emulator.log.touches(request.inode):
+                return self._merged_listing(request)
             return then(
                 self._remote.start(self.numbers.to_servers(request)), self._learner(request)
             )
         return reply  # type: ignore[no-any-return]
 
-    def _learner_of_name(self, request: Any, error: TideError) -> Callable[[Any], Any]:
-        """For a name that is not there for this machine, which may have removed it itself."""
+    async def _merged_listing(self, request: Any) -> Any:
+        """The listing of a directory in which this machine has changed names, and does not know all
+        of them: those of the servers beside its own."""
+        directory, cookie, found = request.inode, 0, []
+        while True:
+            page = ReadDirectory(self.numbers.there(directory), cookie, READDIR_ENTRIES_MAX)
+            reply: Listing = self.numbers.from_servers(await self._remote.call(page))
+            found += reply.entries
+            if reply.end:
+                break
+            cookie = reply.entries[-1].cookie
+        if not self.emulates:
+            return await self.call(request)
+        log, tree = self._emulator.log, self._emulator.tree
+        for entry in found:
+            if not log.may_have_taken(entry.attributes.inode, directory, entry.name):
+                tree.others_made(directory, entry.name, entry.attributes)
+        tree.begin_names(directory)
+        return self._emulator.answer(request)
+
+    def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:
+        """For a name that is not known here: this machine may have removed it itself."""
 
         def learn(reply: Any) -> Any:
             found: Entry = self.numbers.from_servers(reply)
             place, emulator = (request.parent, request.name), self._emulator
             if emulator.log.may_have_taken(found.attributes.inode, *place):
-                raise error
+                raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")
             learned = self._learner(request)(reply)
             if emulator.log.touches(request.parent):
                 emulator.tree.others_made(*place, found.attributes)
@@ -430,11 +474,20 @@ class DisconnectableServers:
                 self._opened_late(opened_inode(self.numbers.to_servers(request), reply))
             reply = self.numbers.from_servers(reply)
             self._replies.append((request, reply))
-            if self.emulates:  # the next answer is this machine's, and must agree with this one
+            # The next answer is this machine's, and must agree with this one. And if the process is
+            # killed, the next one must not take an open file that was removed for one that is lost.
+            if self.emulates or self._removes_open(reply):
                 self.catch_up()
             return reply
 
         return learn
+
+    def _removes_open(self, reply: Message) -> bool:
+        """Whether a file has lost its last name that is open here."""
+        removed = getattr(reply, "displaced", None) if isinstance(reply, RenameDone) else None
+        if isinstance(reply, Removed):
+            removed = reply.attributes
+        return removed is not None and not removed.links and removed.inode in self._opened
 
     def _opened_late(self, there: int) -> None:
         """The servers have opened a file for a mount that does not tell them of its open files at
@@ -461,12 +514,27 @@ class DisconnectableServers:
         """What follows an error: if the servers are cut off meanwhile, this machine answers."""
 
         def answer(error: TideError) -> Any:
-            if error.code is Code.NOT_CACHED and self.emulates:
+            if self._takes_over(request, error):
                 return self._emulated(request, was_sent=True)
             self._teacher.refused(request, error)
             return None
 
         return answer
+
+    def _takes_over(
+        self, request: Request[Any], error: TideError, session: int | None = None
+    ) -> bool:
+        """Whether this machine answers a request that was sent, and failed. ``session``: the one to
+        which it is bound.
+
+        So it does when nobody knows whether the servers have carried it out, because the session
+        has ended: a machine may sleep in the middle of a change. Then it finds out before it makes
+        the change again."""
+        if error.code is Code.SESSION_EXPIRED and session is None and _is_of_names(request):
+            if not self.emulates:
+                self._enter(State.REINTEGRATING)
+            return True
+        return error.code is Code.NOT_CACHED and self.emulates
 
     def start(self, request: Request[R]) -> Awaitable[R]:
         if self.emulates:
@@ -499,14 +567,18 @@ class DisconnectableServers:
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
         was_sent = not self.emulates
+        is_of_log = isinstance(request, BeginLog | Reintegrate)
+        if (
+            is_of_log and not was_sent
+        ):  # who sends the log has not noticed yet that it is taken over
+            raise TideError(Code.NOT_CACHED, "the servers do not get changes at the moment")
         if was_sent:
             try:
                 reply, content = await self._remote.exchange(
                     self.numbers.to_servers(request), payload, session=session
                 )
             except TideError as error:
-                is_of_log = isinstance(request, BeginLog | Reintegrate)
-                if error.code is not Code.NOT_CACHED or not self.emulates or is_of_log:
+                if is_of_log or not self._takes_over(request, error, session):
                     self._teacher.refused(request, error)
                     raise
             else:
@@ -569,6 +641,11 @@ class DisconnectableServers:
     @property
     def session(self) -> int:
         return self._session if self.emulates else self._remote.session
+
+    @property
+    def session_there(self) -> int:
+        """The one that this mount has on the servers, or had last."""
+        return self._remote.session
 
     @property
     def lease_until_ns(self) -> int:
@@ -682,3 +759,11 @@ def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
             raise known
 
     return failed
+
+
+def _is_of_names(request: Request[Any]) -> bool:
+    """Whether it is a change of names or attributes, which this machine can make in place of the
+    servers, and which they may have made already."""
+    if isinstance(request, SetAttributes):
+        return request.size is None
+    return isinstance(request, OF_NAMES)

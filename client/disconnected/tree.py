@@ -72,6 +72,9 @@ class Tree:
         then."""
         self.replaced: set[int] = set()
         """Files with other bytes than when they were seen first."""
+        self.guessed: set[int] = set()
+        """Directories whose names were told as they were known here, at another version than the
+        latest one."""
         self._seen: dict[int, int] = {}
         """The latest ``change`` that the servers have told of inodes: most replies say nothing
         new."""
@@ -228,6 +231,11 @@ class Tree:
         replaced, self.replaced = self.replaced, set()
         return replaced
 
+    def take_guessed(self) -> set[int]:
+        """The directories whose names may not be those of their latest version."""
+        guessed, self.guessed = self.guessed, set()
+        return guessed
+
     def show_version(self, number: int, version: int, size: int, mtime_ns: int | None) -> bool:
         """A file has the bytes of this data version until the servers say something about it again;
         whether it had others."""
@@ -242,10 +250,16 @@ class Tree:
         self.tables.inodes.put(inode)
         return True
 
-    def was_sent(self, number: int, version: int) -> bool:
-        """Whether the servers have got the bytes that a file had here at this data version."""
-        packed = self.kv.get(keys.numbered(records.SENT, number))
-        return packed is not None and int(unpack(packed)) == version
+    def sent_as(self, number: int, version: int) -> int:
+        """The data version that the bytes of a file got on the servers which it had here at this
+        one; 0: they have not got them."""
+        packed, known = self.kv.get(keys.numbered(records.SENT, number)), self.inode(number)
+        if packed is None or known is None:
+            return 0
+        found: Any = unpack(packed)
+        # An earlier release did not store the second one: it counts as the present version.
+        here, there = found if isinstance(found, list) else (found, known.data_version)
+        return there if here == version else 0
 
     def adopt(self, attributes: Attributes) -> None:
         """No change of an inode is left that the servers do not know: they have it like this."""
@@ -253,7 +267,8 @@ class Tree:
         self._seen.pop(attributes.inode, None)
         if known is not None:
             if known.data_version > records.LOCAL_VERSIONS:
-                self.kv.put(keys.numbered(records.SENT, known.number), pack(known.data_version))
+                versions = [known.data_version, attributes.data_version]
+                self.kv.put(keys.numbered(records.SENT, known.number), pack(versions))
             known.change = 0
             self.tables.inodes.put(known)
             for place in list(self._places(known.number)):
@@ -268,6 +283,7 @@ class Tree:
         """The attributes may be from before the last change of a name, and others may have changed
         names as well. So the names stay as they are here until the servers say more."""
         number, was_complete = known.number, self.is_complete(known.number)
+        self.guessed.add(number)
         self.node(replace(attributes, size=known.size or attributes.size))
         if was_complete:
             self.begin_names(number)
@@ -291,9 +307,12 @@ class Tree:
     def all_xattrs(self, number: int, change: int, values: Mapping[bytes, bytes]) -> None:
         """An inode had these extended attributes, and no others, at this ``change``."""
         inode = self.inode(number)
-        if inode is None or change < inode.change or self.changed_here(number):
-            return
-        if not inode.xattrs:
+        if inode is not None and change >= inode.change:
+            self._xattrs_are(inode, values, change)
+
+    def _xattrs_are(self, inode: Inode, values: Mapping[bytes, bytes], change: int) -> None:
+        number = inode.number
+        if self.changed_here(number) or not inode.xattrs:
             return  # its attributes say so
         self.tables.xattrs.drop_all(number)
         for name, value in values.items():
@@ -308,16 +327,16 @@ class Tree:
 
     def xattr(self, attributes: Attributes, name: bytes, value: bytes | None) -> None:
         """This machine has set an extended attribute, or removed it, which led to these attributes.
-        The caller knows that no other one has changed with it."""
+        The caller knows that no other one has changed with it; before it, one may have."""
         number, change = attributes.inode, attributes.change
-        inode = self.inode(number)
-        if inode is None or inode.change != change or self._xattrs_at(number) != change - 1:
+        inode, known_at = self.inode(number), self._xattrs_at(number)
+        if inode is None or inode.change != change or known_at is None:
             return
         values = dict(self.tables.xattrs.of(number))
         values.pop(name, None)
         if value is not None:
             values[name] = value
-        self.all_xattrs(number, change, values)
+        self._xattrs_are(inode, values, change if known_at == change - 1 else known_at)
 
     # --- learning about names
 

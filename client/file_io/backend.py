@@ -6,7 +6,7 @@ import trio
 
 from ...fs.attributes import Attributes
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
-from ...fs.messages.meta import Extents, GetExtents
+from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
 from ..modlog.reintegrate import Reintegrator
 from ..servers.interface import ChunkServers, MetaServers
@@ -41,6 +41,22 @@ class Backend(NamedTuple):
     def retry(self) -> Retry:
         """For one operation that begins now."""
         return Retry(self.clock, self.patience_ms or self.timeout_ms)
+
+
+async def fetch_layout(
+    backend: Backend,
+    inode: int,
+    first: int,
+    count: int,
+    *,
+    write: bool = False,
+    session: int | None = None,
+) -> Layout:
+    """Where chunks are: see GetLayout."""
+    reply = await backend.meta.call(GetLayout(inode, first, count, write), session=session)
+    if reply.capabilities:
+        backend.chunks.learn(reply, write=write)
+    return reply
 
 
 async def extents(backend: Backend, file: File, offset: int) -> Extents:

@@ -13,10 +13,10 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CLONE_CHUNKS_MAX, CLONE_MIN_BYTES, CLONES_IN_FLIGHT_MAX
-from ...fs.messages.meta import Commit, Extents, GetLayout, NewChunk
+from ...fs.messages.meta import Commit, Extents, NewChunk
 from ...fs.messages.places import ChunkPlace
 from ..cache.intervals import IntervalSet
-from .backend import Backend, extents
+from .backend import Backend, extents, fetch_layout
 from .file import File
 from .push import give_back
 from .writeback import Writer
@@ -88,7 +88,7 @@ class Cloner:
     ) -> list[ChunkPlace]:
         first = offset // CHUNK_BYTES
         count = -(-length // CHUNK_BYTES)
-        reply = await self._backend.meta.call(GetLayout(source.inode, first, count, False))
+        reply = await fetch_layout(self._backend, source.inode, first, count)
         if reply.attributes.data_version != found.attributes.data_version:
             raise _not_cloned("the source is being changed")
         return reply.chunks

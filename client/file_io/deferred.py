@@ -9,6 +9,7 @@ sent; ``stage`` makes the Commit for them.
 import logging
 from collections.abc import Awaitable, Callable
 
+from ...fs.attributes import Attributes, was_only_marked
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.promises import Claim
@@ -56,7 +57,9 @@ class DeferredWrites:
         caller holds ``file.appending``. Otherwise nobody may hold it: an append is committed or
         given up together with all other changes.
         """
-        if file.lost or file.failure or file.lock.locked():
+        if file.lost or file.failure:
+            return False
+        if file.lock.locked() and not (file.is_staging and offset + len(data) <= file.server_size):
             return False
         if file.appending.locked() and not in_turn:
             return False
@@ -116,7 +119,7 @@ class DeferredWrites:
             file.is_kept_elsewhere = False
 
     async def stage(
-        self, file: File, inline_base: int, *, alone: bool, again: bool
+        self, file: File, before: Attributes, *, alone: bool, again: bool
     ) -> Staged | None:
         """Push all deferred bytes of a file; the Commit that they need. None: they are given up,
         which was reported, as when another client has changed the file. That is possible unless the
@@ -126,8 +129,8 @@ class DeferredWrites:
             await file.lost.over.wait()
         try:
             if not alone:
-                await self._claim_again(file)
-            return await self._stage(file, inline_base, again)
+                await self._claim_again(file, before)
+            return await self._stage(file, before.data_version, again)
         except TideError as error:
             if error.code is Code.STALE_HANDLE and self._reintegrator.is_new(file.inode):
                 # Its inode number belongs to the log, and is valid as long as the log is.
@@ -150,11 +153,15 @@ class DeferredWrites:
             async with file.lock, Quiesced(file):
                 before = file.changes.redone
                 self._writer.pusher.void_reservations(file)
-                await self._writer.push_all(file)
+                file.is_staging = file.inline_base is None
+                try:
+                    await self._writer.push_all(file)
+                finally:
+                    file.is_staging = False
                 if file.changes.redone == before:
                     return self._writer.committer.stage(file, inline_base)
 
-    async def _claim_again(self, file: File) -> None:
+    async def _claim_again(self, file: File, before: Attributes) -> None:
         """Get the exclusive promise on the file again. STALE_VERSION when another client has
         changed its bytes, or is about to: its change may wait for the end of this."""
         session = self._backend.meta.session
@@ -162,7 +169,9 @@ class DeferredWrites:
             reply = await self._backend.meta.call(Claim(file.inode), session=session)
             if reply.promised:
                 break
-        if not reply.promised or reply.attributes.data_version != file.version:
+        now = reply.attributes
+        is_same = now.data_version == file.version or was_only_marked(before, now)
+        if not (reply.promised and is_same):
             detail = f"inode {file.inode} was changed by another client meanwhile"
             raise TideError(Code.STALE_VERSION, detail)
         file.held_in = session

@@ -17,6 +17,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.limits import CACHE_BLOCK_BYTES, INLINE_MAX_BYTES
+from ...fs.quick_lock import QuickLock
 from ..cache.blocks import BlockCache, Loan
 from ..cache.intervals import FOREVER, IntervalSet, Range
 from .dirty_ranges import Account, Changes
@@ -33,6 +34,9 @@ class File:
     """The session in which the file was held exclusively when its deferred bytes were written: they
     are sent in no other, since another client may have changed it since. 0: in any, as no server
     knows the file."""
+
+    is_staging = False
+    """Its deferred bytes are being sent. What is overwritten meanwhile is sent later."""
 
     syncing = 0
     """How many callers wait for its bytes to be on stable storage."""
@@ -62,8 +66,8 @@ class File:
         """How many of the open files may write back pages of a mapping."""
         self.paged = 0
         """For how many of the open files the kernel caches pages."""
-        self.lock = trio.Lock()
-        self.appending = trio.Lock()
+        self.lock = QuickLock()
+        self.appending = QuickLock()
         self.quiesced = 0
         self.failure: TideError | None = None
         """The error of a write in the background; a flush tries again."""
@@ -89,7 +93,7 @@ class File:
         self.mtime_ns: int | None = None
         """The time of the last write, while there are uncommitted changes."""
 
-        self.inline: bool | None = True if attributes.size == 0 else None
+        self.inline = _is_inline(attributes)
         """Whether its bytes are stored in its inode, as of ``version``; None: not known."""
         self.inline_base: int | None = None
         """If set: its inline bytes were taken over for chunk 0, at that data version."""
@@ -182,6 +186,11 @@ class File:
             stored_bytes=max(attributes.stored_bytes, min(self.size, self.changes.bytes)),
         )
 
+    def is_in_doubt(self, session: int) -> bool:
+        """Whether it has bytes that were written under the promise of another session: if others
+        have written since, they are given up."""
+        return self.has_deferred and self.held_in not in (0, session)
+
     # --- attributes from the servers
 
     def see(self, attributes: Attributes) -> None:
@@ -193,7 +202,7 @@ class File:
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             self.version = attributes.data_version
-            self.inline = None
+            self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
             self.layout.forget()
             self.drop_clean()
@@ -411,6 +420,13 @@ class File:
                 first = index * CACHE_BLOCK_BYTES
                 if not self.valid.intersects(first, first + CACHE_BLOCK_BYTES):
                     self._blocks.drop(self.inode, index)
+
+
+def _is_inline(attributes: Attributes) -> bool | None:
+    """Whether the bytes of a file are stored in its inode, as far as its attributes tell."""
+    if attributes.size == 0:
+        return True
+    return False if attributes.stored_bytes > INLINE_MAX_BYTES else None
 
 
 class Quiesced:

@@ -5,11 +5,11 @@ valid when chunk versions rise; one for writing names the version that was grant
 """
 
 import msgspec
-import trio
 
 from ...fs.errors import Code
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.places import ChunkPlace
+from ...fs.quick_lock import QuickLock
 
 PLACEMENT_ERRORS = frozenset(
     {
@@ -18,6 +18,7 @@ PLACEMENT_ERRORS = frozenset(
         Code.BAD_CHECKSUM,
         Code.OUT_OF_ORDER,
         Code.REPLICA_FAILED,
+        Code.NO_CAPABILITY,
         Code.UNAVAILABLE,
         Code.BUSY,
     }
@@ -34,7 +35,7 @@ class Slot:
     def __init__(self, place: ChunkPlace, granted: bool) -> None:
         self.place = place
         self.granted = granted
-        self.making = trio.Lock() if place.fresh else None
+        self.making = QuickLock() if place.fresh else None
 
     def is_same(self, other: "Slot") -> bool:
         """Whether it is the same chunk at the same version."""
@@ -56,7 +57,7 @@ class FileLayout:
 
     def __init__(self) -> None:
         self._slots: dict[int, Slot | None] = {}
-        self.lock = trio.Lock()
+        self.lock = QuickLock()
 
     def known(self, index: int) -> bool:
         return index in self._slots

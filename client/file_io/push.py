@@ -10,11 +10,12 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, PUSHES_IN_FLIGHT_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import GetSessionLocks
-from ...fs.messages.meta import GetContent, GetLayout, Layout, ReportFailure
+from ...fs.messages.meta import GetContent, Layout, ReportFailure
 from ...fs.messages.places import ChunkPlace
+from ...fs.quick_lock import QuickLock
 from ..cache.intervals import FOREVER, Range
 from ..servers.interface import MetaServers
-from .backend import Backend, chunk_runs
+from .backend import Backend, chunk_runs, fetch_layout
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .pending import Reservation, Written
@@ -40,7 +41,7 @@ class Pusher:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._limit = trio.Semaphore(PUSHES_IN_FLIGHT_MAX)
+        self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
     async def push(self, file: File, ranges: Sequence[Range]) -> None:
         """Push ranges of one chunk, which are marked as ``pushing``. All replicas have them when
@@ -77,7 +78,7 @@ class Pusher:
     def _check_held(self, file: File) -> None:
         """SESSION_EXPIRED when another client may have written to the file since: its bytes must
         not be overwritten."""
-        if file.has_deferred and file.held_in not in (0, self._backend.meta.session):
+        if file.is_in_doubt(self._backend.meta.session):
             raise TideError(
                 Code.SESSION_EXPIRED, f"inode {file.inode} was held exclusively in another session"
             )
@@ -163,7 +164,7 @@ class Pusher:
             if slot is not None:
                 return slot.place
             session = self._backend.meta.session
-            reply = await self._backend.meta.call(GetLayout(file.inode, index, 1, True))
+            reply = await fetch_layout(self._backend, file.inode, index, 1, write=True)
             self._backend.absorb(reply.attributes)
             _check_still_inline(file, reply)
             file.layout.put(index, 1, reply.chunks, granted=True)
@@ -236,8 +237,11 @@ class Pusher:
         while True:
             try:
                 for first, count in await chunk_runs(self._backend, file):
-                    ask = GetLayout(file.inode, first, count, True)
-                    reply = await self._backend.meta.call(ask, session=file.locked_in)
+                    reply = await fetch_layout(
+                        *(self._backend, file.inode, first, count),
+                        write=True,
+                        session=file.locked_in,
+                    )
                     file.layout.put(first, count, reply.chunks, granted=True)
             except TideError as error:
                 if error.code not in PLACEMENT_ERRORS:

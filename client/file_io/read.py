@@ -13,16 +13,17 @@ from contextlib import suppress
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CACHE_BLOCK_BYTES, CHUNK_BYTES, READ_AHEAD_BYTES
-from ...fs.messages.meta import GetContent, GetLayout
+from ...fs.messages.meta import GetContent
 from ...fs.messages.places import ChunkPlace
 from ..servers.future import finally_, then
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .backend import Backend
+from .backend import Backend, fetch_layout
 from .file import File
 from .layout import PLACEMENT_ERRORS, question
 from .pending import Fetch
 
 FETCH_MAX_BYTES = READ_AHEAD_BYTES // 4
+_BEING_SENT = "others have changed the file, and changes of this machine are being sent first"
 _ZEROS = memoryview(bytes(FETCH_MAX_BYTES))
 
 
@@ -67,7 +68,9 @@ class Reader:
         if any(_overlaps(other, first, last) for other in file.fetches):
             return None
         place = file.layout.readable(index) if file.layout.known(index) else None
-        asked = place and self._backend.chunks.start_read(place, first % CHUNK_BYTES, last - first)
+        asked = place and self._backend.chunks.start_read(
+            place, first % CHUNK_BYTES, last - first, file.version
+        )
         if not asked:
             return None
         fetch = Fetch(first, last)
@@ -171,6 +174,7 @@ class Reader:
         stop at the end of the file."""
         retry = self._backend.retry()
         while True:
+            version = file.version
             try:
                 if file.inline is not False:
                     content, size = await self._content(file)
@@ -181,6 +185,8 @@ class Reader:
                 if places is not None and file.inline is not None:
                     stop = min(end, file.server_size) if newest else end
                     return await self._from_chunks(places, start, stop)
+                if file.version == version:  # what was answered is not taken
+                    await retry.pause(TideError(Code.LAYOUT_CHANGED, _BEING_SENT))
             except TideError as error:
                 if error.code is Code.NOT_CACHED:
                     file.inline = None  # this machine has answered, which does not know it
@@ -212,13 +218,12 @@ class Reader:
         wanted = range(first, last + 1)
         if newest or not all(layout.known(index) for index in wanted):
             count = len(wanted) if newest else question(first, file.server_size // CHUNK_BYTES)
-            reply = await self._backend.meta.call(
-                GetLayout(file.inode, first, max(count, len(wanted)), False)
-            )
+            count = max(count, len(wanted))
+            reply = await fetch_layout(self._backend, file.inode, first, count)
             self._backend.absorb(reply.attributes)
             if reply.attributes.data_version != file.version:
                 return None
-            layout.put(first, max(count, len(wanted)), reply.chunks, granted=False)
+            layout.put(first, count, reply.chunks, granted=False)
         return [layout.readable(index) for index in wanted]
 
     async def _from_chunks(

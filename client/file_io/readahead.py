@@ -4,7 +4,7 @@ The window within a file is for mode ``nfs``. Under promises the kernel reads ah
 ``client/mount/process.py`` tells it.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from ...fs.limits import CACHE_BLOCK_BYTES, CHECKSUM_BLOCK_BYTES, READ_AHEAD_BYTES
 from ..cache.intervals import Range
@@ -69,16 +69,41 @@ class DirectoryReadAhead:
         self._directory = 0
         self._count = 0
         self._next: Iterator[int] = iter(())
+        self._is_walk = False
+        """Whether whole directories are read one after the other."""
+        self._fetched = 0
+        """How many files of the directory were fetched ahead."""
+        self._unread: set[int] = set()
+        """Those of them that nobody has read yet."""
 
     def next_in(self, directory: int) -> Iterator[int]:
         """One more file of the directory was read, and had to be fetched: those to fetch with it.
 
         Each inode comes once. When that does not help they all come again, less and less often: at
-        each power of two of the count.
+        each power of two of the count. If it helped in the directory before, they come at once.
         """
         if directory != self._directory:
-            self._directory, self._count, self._next = directory, 0, iter(())
+            self._enter(directory)
         self._count += 1
-        if self._count >= FILES_IN_A_ROW and self._count & (self._count - 1) == 0:
+        is_row = self._count >= FILES_IN_A_ROW and self._count & (self._count - 1) == 0
+        if is_row or (self._is_walk and self._count == 1):
             self._next = iter(list(self._names(directory)))
         return self._next
+
+    def _enter(self, directory: int) -> None:
+        if self._fetched:
+            self._is_walk = 2 * len(self._unread) <= self._fetched
+        elif self._count > 1:
+            self._is_walk = True
+        self._directory, self._count, self._next = directory, 0, iter(())
+        self._fetched = 0
+        self._unread.clear()
+
+    def fetched(self, inodes: Sequence[int]) -> None:
+        """These files were fetched ahead."""
+        self._fetched += len(inodes)
+        self._unread.update(inodes)
+
+    def was_read(self, inode: int) -> None:
+        """Somebody reads a file, which was there."""
+        self._unread.discard(inode)

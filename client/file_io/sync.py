@@ -13,10 +13,10 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import PUSHES_IN_FLIGHT_MAX
-from ...fs.messages.meta import GetLayout
 from ...fs.messages.places import ChunkPlace
+from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
-from .backend import Backend, chunk_runs
+from .backend import Backend, chunk_runs, fetch_layout
 from .file import File
 from .layout import PLACEMENT_ERRORS
 from .push import Pusher
@@ -32,7 +32,7 @@ class Syncer:
         self._backend = backend
         self._pusher = pusher
         self._claim = claim
-        self._limit = trio.Semaphore(PUSHES_IN_FLIGHT_MAX)
+        self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
     async def sync(self, file: File) -> None:
         """All chunks that were written since the last sync are on stable storage; or some bytes
@@ -108,14 +108,14 @@ class Syncer:
     async def _is_replaced(self, file: File, chunk: UnsyncedChunk) -> bool:
         """Whether the file has another chunk or a hole in place of this chunk: then another client
         has replaced or truncated the bytes."""
-        reply = await self._backend.meta.call(GetLayout(file.inode, chunk.place.index, 1, False))
+        reply = await fetch_layout(self._backend, file.inode, chunk.place.index, 1)
         self._backend.absorb(reply.attributes)
         return all(place.handle != chunk.place.handle for place in reply.chunks)
 
     async def _all_places(self, file: File) -> list[ChunkPlace]:
         places: list[ChunkPlace] = []
         for first, count in await chunk_runs(self._backend, file):
-            reply = await self._backend.meta.call(GetLayout(file.inode, first, count, False))
+            reply = await fetch_layout(self._backend, file.inode, first, count)
             places += reply.chunks
         return places
 

@@ -169,6 +169,10 @@ def restarts_after_estale(thread: int) -> bool:
     return syscall_of(thread) != _BIND_CALL.get(os.uname().machine, -1)
 
 
+_LINE_MAX_BYTES = 256
+"""More than /proc/PID/syscall ever has: nine numbers (proc(5))."""
+
+
 def syscall_of(thread: int) -> int | None:
     """The number of the system call in which it waits; None when that cannot be seen."""
     words = _syscall(thread)
@@ -178,9 +182,15 @@ def syscall_of(thread: int) -> int | None:
 def _syscall(thread: int) -> list[str]:
     """The number of the call, and its arguments in hexadecimal; empty when it cannot be seen."""
     try:
-        words = Path(f"/proc/{thread}/syscall").read_text().split()
+        descriptor = os.open(f"/proc/{thread}/syscall", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return []
+    try:  # each opendir(3) comes here, and ``Path.read_text`` costs three times as much
+        words = os.read(descriptor, _LINE_MAX_BYTES).decode().split()
+    except OSError:
+        return []
+    finally:
+        os.close(descriptor)
     return words if len(words) > 3 else []  # "running", or -1: in no call
 
 

@@ -364,21 +364,34 @@ class Operations:
     def _undo_lookups(self, listing: Listing) -> None:
         self.forget([(inode, 1) for inode in listing.inodes])
 
-    async def _readdir_from_start(
+    def _readdir_from_start(
         self, listing: Listing, inode: int, handle: int, cookie: int
-    ) -> Listing:
+    ) -> MaybeAwaitable[Listing]:
         if cookie < SELF_COOKIE and not listing.add_dot(b".", inode, SELF_COOKIE):
             return listing
+
+        def filled(entries: Iterable[tuple[DirectoryEntry, Known]]) -> Listing:
+            listing.add(entries, PARENT_COOKIE)
+            return listing
+
+        def with_parent(found: Known) -> MaybeAwaitable[Listing]:
+            parent = found.attributes.inode
+            self._vfs.forget([(parent, 1)])
+            if not listing.add_dot(b"..", parent, PARENT_COOKIE):
+                return listing
+            return then(self._vfs.readdir(handle, 0), filled)
+
+        def removed(error: TideError) -> Listing | None:
+            """It has neither parent nor entries."""
+            return listing if error.code in REMOVED else None
+
         try:
-            parent = (await settled(self._vfs.lookup(inode, b".."))).attributes.inode
+            parent = self._vfs.lookup(inode, b"..")
         except TideError as error:
-            if error.code not in REMOVED:
+            if removed(error) is None:
                 raise
-            return listing  # it has neither parent nor entries
-        self._vfs.forget([(parent, 1)])
-        if listing.add_dot(b"..", parent, PARENT_COOKIE):
-            listing.add(await settled(self._vfs.readdir(handle, 0)), PARENT_COOKIE)
-        return listing
+            return listing
+        return then(parent, with_parent, removed)
 
 
 COPY_MAX_BYTES = 0xFFFF_F000

@@ -155,9 +155,9 @@ class Stage(Protocol):
     """Writes the bytes of a record's file to the chunkservers: see ``Writer.stage``."""
 
     def __call__(
-        self, file: Any, inline_base: int, *, alone: bool, again: bool
+        self, file: Any, before: Attributes, *, alone: bool, again: bool
     ) -> Awaitable[Staged | None]:
-        """``inline_base``: the data version before the change."""
+        """``before``: the attributes before the change."""
 
 
 class ModificationLog:

@@ -408,9 +408,12 @@ class Reintegrator:
         Commits in it."""
         layout_changed = self._is_new_log
         while True:
+            session = self._meta.session
             try:
                 staged.update(await self._staged(batch, again=layout_changed))
-                return await self._send_batch(batch, staged, overwritten)
+                if not staged:
+                    session = self._meta.session
+                return await self._send_batch(batch, staged, overwritten, session)
             except TideError as error:
                 if self._numbers is None:  # the log was taken over
                     raise
@@ -427,8 +430,14 @@ class Reintegrator:
                 layout_changed = error.code is Code.LAYOUT_CHANGED
 
     async def _send_batch(
-        self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
+        self,
+        batch: Sequence[Record],
+        staged: dict[int, Staged],
+        overwritten: list[int],
+        session: int,
     ) -> Reintegrated:
+        """``session``: the one in which bytes were staged. When it has ended, others may have
+        written since."""
         assert self._numbers is not None
         changes = []
         for at, record in enumerate(batch):
@@ -442,7 +451,7 @@ class Reintegrator:
         request = Reintegrate(self._numbers.log, self._number, changes, overwritten)
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
-        reply = await self._meta.call(request, payload, session=self._meta.session)
+        reply = await self._meta.call(request, payload, session=session)
         self._used_ns = began_ns
         return reply
 

@@ -36,9 +36,9 @@ class Staging:
         async def stage_all(places: list[int]) -> None:
             first = batch[places[0]]
             assert first.before is not None, "only existing files have such records"
-            alone, version = is_alone(first.after[0].inode), first.before.data_version
+            alone = is_alone(first.after[0].inode)
             try:
-                staged = await stage(first.file, version, alone=alone, again=again)
+                staged = await stage(first.file, first.before, alone=alone, again=again)
             except TideError as error:
                 failures.append(error)
                 return
@@ -49,15 +49,15 @@ class Staging:
                 found[at] = staged._replace(request=request)
                 staged = staged.repeated()
 
-        of_each: dict[int, list[int]] = {}
-        for at, record in enumerate(batch):
-            if record.request is None:
-                of_each.setdefault(record.after[0].inode, []).append(at)
+        of_each = _bytes_of_files(batch)
         self.inodes.update(of_each)
         try:
-            async with trio.open_nursery() as nursery:
-                for places in of_each.values():
-                    nursery.start_soon(stage_all, places)
+            if len(of_each) == 1:  # a synced write: tasks of their own would take two turns more
+                await stage_all(*of_each.values())
+            else:
+                async with trio.open_nursery() as nursery:
+                    for places in of_each.values():
+                        nursery.start_soon(stage_all, places)
         except BaseException:
             for one in found.values():
                 one.done(None)
@@ -69,3 +69,12 @@ class Staging:
                 one.done(None)
             raise failures[0]
         return found
+
+
+def _bytes_of_files(batch: Sequence[Record]) -> dict[int, list[int]]:
+    """The places in the batch that stand for bytes, by inode."""
+    found: dict[int, list[int]] = {}
+    for at, record in enumerate(batch):
+        if record.request is None:
+            found.setdefault(record.after[0].inode, []).append(at)
+    return found

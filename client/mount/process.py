@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.access.keyring import client_network
 from ...fs.discovery.members import Readdress
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -58,6 +59,8 @@ class MountRequest(NamedTuple):
     """Returns the present ``addresses``, where they may change."""
     root: int = ROOT
     """The inode at the mount point."""
+    identity: Path | None = None
+    """The folder with the identity for the ports of the servers; None: the user may have one."""
 
 
 async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None:
@@ -90,7 +93,12 @@ async def _mount_and_serve(
 ) -> None:
     identity = Identity(request.addresses, socket.gethostname(), os.getpid(), request.readdress)
     counters = Counters()
-    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    ports = Ports(
+        RealClock(),
+        RealRandomness(),
+        RealDisk("/"),
+        client_network(RealNetwork(), request.identity),
+    )
     with ExitStack() as folders:
 
         async def open_in(mode: Mode) -> Client:

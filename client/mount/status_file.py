@@ -3,8 +3,12 @@
 The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs, or in a folder of the user's
 own in the temporary folder. ``tidefs umount`` opens the file first, and reads it until the process
 has ended. The process removes the name at its end, so the open file still has the outcome.
+
+Files are named after the mount's device number. The kernel gives that to the next mount at once,
+while the process of the last one is still ending: both may use the same names for a moment.
 """
 
+import contextlib
 import os
 import stat
 import tempfile
@@ -18,7 +22,6 @@ from ..fuse.mountinfo import Mount
 
 STATUS_MAX_BYTES = 4096
 """Written with one call, and padded with spaces: a reader sees the old status or the new one."""
-
 
 SOCKET = ".sock"
 
@@ -39,6 +42,9 @@ class Status(msgspec.Struct, frozen=True):
     """At the end: what was lost, in words; empty: nothing."""
     kept_changes: int = 0
     """At the end: changes that only this machine has, and keeps for the next mount."""
+    socket: str = ""
+    """The name of the socket for commands. Older releases have none here, and ``.sock`` in place
+    of ``.json``."""
 
 
 class StatusFile:
@@ -46,17 +52,15 @@ class StatusFile:
 
     def __init__(self, mount: Mount, driver: str) -> None:
         pid = os.getpid()
-        self._status = Status(pid, began(pid) or 0, mount.point, driver)
         self._path = runtime_folder() / _name_of(mount)
+        self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
+        """Where this process answers commands (`client/mount/control.py`)."""
+        self._status = Status(pid, began(pid) or 0, mount.point, driver, socket=self.socket.name)
+        _remove_socket_of_killed(self._path)
         new = self._path.with_suffix(f".{pid}")
         self._file = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self._write()
         new.rename(self._path)
-
-    @property
-    def socket(self) -> Path:
-        """Where this process answers commands (`client/mount/control.py`)."""
-        return self._path.with_suffix(SOCKET)
 
     def update(self, unwritten_bytes: int, waits_for: str) -> None:
         """Write the present state."""
@@ -90,7 +94,17 @@ class StatusFile:
 
 def socket_of(mount: Mount) -> Path:
     """Where the process of a mount of this user answers commands."""
-    return (runtime_folder() / _name_of(mount)).with_suffix(SOCKET)
+    path = runtime_folder() / _name_of(mount)
+    status = status_of(mount)
+    return path.with_name(status.socket) if status and status.socket else path.with_suffix(SOCKET)
+
+
+def _remove_socket_of_killed(path: Path) -> None:
+    """Remove the socket that the status file at ``path`` names, if its process was killed."""
+    with contextlib.suppress(OSError):
+        status = _read(path.read_bytes())
+        if status is not None and status.socket and began(status.pid) != status.began:
+            path.with_name(status.socket).unlink()
 
 
 def status_of(mount: Mount) -> Status | None:

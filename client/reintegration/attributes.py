@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes
 from ...fs.messages.meta import SetAttributes
 
 _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the group was"}
@@ -60,22 +60,6 @@ def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
         stored_bytes=before.stored_bytes,
         mtime_ns=before.mtime_ns,
         data_version=before.data_version,
-    )
-
-
-def was_only_marked(before: Attributes, now: Attributes) -> bool:
-    """Whether nobody has changed a file since, though it has another version.
-
-    When the session of a mount ends that had a file for itself, the metaservers raise the versions
-    of the file, so that everybody reads it again (`metaserver/state/operations/chunks.py`). Every
-    change has a ctime of its own."""
-    marks = now.change - before.change
-    return (
-        now.kind is Kind.FILE
-        and marks > 0
-        and marks == now.data_version - before.data_version
-        and (now.ctime_ns, now.mtime_ns, now.size)
-        == (before.ctime_ns, before.mtime_ns, before.size)
     )
 
 

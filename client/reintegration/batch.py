@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes, Kind, was_only_marked
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -78,7 +78,7 @@ from ..vfs.core import Core
 from ..wholefile.container import Container, exactly
 from ..wholefile.store import Containers
 from ..wholefile.transfer import Transfers
-from .attributes import may_still_write, was_only_marked, with_old_bytes
+from .attributes import may_still_write, with_old_bytes
 from .claims import Claims
 from .questions import MISSED, Questions, each
 from .remote import UNREACHABLE
@@ -175,7 +175,7 @@ class Batches:
         for number, change in self._log.all():
             if number in taken:
                 continue
-            unit = self._unit(number, change) if is_due(change) else None
+            unit = self._unit(number, change, taken) if is_due(change) else None
             if unit is None:
                 break
             size_bytes += _inline_bytes(unit[0])
@@ -209,8 +209,9 @@ class Batches:
                 end = at
         return units[: end or len(units)]
 
-    def _unit(self, number: int, change: LoggedChange) -> Unit | None:
-        """A change, and what must go with it; None: it must go alone."""
+    def _unit(self, number: int, change: LoggedChange, taken: set[int]) -> Unit | None:
+        """A change, and what must go with it unless it is ``taken`` by a unit before; None: it must
+        go alone."""
         request = request_of(change)
         if change.is_unclear or number in self._alone or not isinstance(request, LOGGED):
             return None
@@ -223,7 +224,7 @@ class Batches:
             return None
         unit = [Item(number, change, request, container)]
         for later in sorted(self._log.trails.of(request.inode).own):
-            if later > number:
+            if later > number and later not in taken:
                 following = self._log.change(later)
                 other = request_of(following)
                 if isinstance(other, SetXattr | RemoveXattr):

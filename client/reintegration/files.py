@@ -10,10 +10,10 @@ from ...fs.messages.meta import Create, CreateUnnamed, Link, Publish, SetAttribu
 from ..disconnected.change_log import ChangeLog
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.inode_numbers import Numbers
-from ..disconnected.records import LoggedChange
+from ..disconnected.records import LoggedChange, NewFile
 from ..disconnected.tree import Tree
 from ..servers.interface import MetaServers
-from .attributes import may_still_write
+from .attributes import may_still_write, with_old_bytes
 from .places import Places
 from .remote import Remote
 from .upload import Appended, Uploads
@@ -60,7 +60,11 @@ class Files:
         inode, place = change.made, (request.parent, request.name)
         home = await self._places.home(request.parent)
 
+        sent = change.sent_as
+
         async def is_same(there: Attributes) -> bool:
+            if sent is not None and there.inode == sent.attributes.inode:
+                return True  # the answer was lost
             if there.kind is Kind.FILE and not (there.size or request.exclusive):
                 return True  # open(2) would have opened it, and there are no bytes to lose
             return await self._is_equal(inode, there)
@@ -78,7 +82,11 @@ class Files:
             else:
                 self._places.report(Why.NAME_NAME, path, TAKEN, ours)
         self._numbers.add(inode, made.attributes.inode)
-        self._places.learn(inode, made.attributes, place, bytes_too=True)
+        there = made.attributes
+        if sent is not None and there.inode == sent.attributes.inode:
+            there = with_old_bytes(there, sent.attributes)
+            self._uploads.was_sent(inode, sent.version)
+        self._places.learn(inode, there, place, bytes_too=True)
 
     async def _is_equal(self, inode: int, there: Attributes) -> bool:
         return there.kind is Kind.FILE and await self._uploads.is_equal(inode, there)
@@ -90,6 +98,7 @@ class Files:
                 home, request.mode, request.uid, request.gid, request.umask, linkable=True
             )
             async with self._uploads.unnamed(inode, unnamed, self._mtime_ns(inode)) as file:
+                self._places.sends_as(NewFile(file, self._uploads.version(inode)))
                 reply = await self._meta.call(Link(file.inode, home, name))
         else:
             new = Create(
@@ -171,10 +180,12 @@ class Files:
         )
         if merged is None:
             return False
-        known.size = merged.size
-        self._tree.tables.inodes.put(known)
-        self._places.learn(inode, merged, bytes_too=True)
-        return True
+        known = self._tree.inode(inode)
+        if merged.is_newest and known is not None:
+            known.size = merged.attributes.size
+            self._tree.tables.inodes.put(known)
+            self._places.learn(inode, merged.attributes, bytes_too=True)
+        return True  # else a later change brings the rest
 
     # --- both versions
 

@@ -60,6 +60,10 @@ ATTEMPTS_MAX = 12
 PAUSE_MS = 5
 """Before the second attempt; each further pause is twice as long."""
 
+ROOM_PATIENCE_S = 30
+"""So long changes wait for room on the servers. There may be more soon: deleted files give theirs
+back late, and a chunkserver may be about to return."""
+
 _OUTDATED = frozenset(
     {
         *(Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.LAYOUT_CHANGED),
@@ -107,6 +111,7 @@ class Merger:
             meta, self._remote, tree, log, numbers, local.conflicts, host, local.journal.commit
         )
         self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers)
+        self._waits_for_room = ROOM_PATIENCE_S
         self._left: set[int] = set()
         """Files that stay with others, though they were moved here."""
         self._rules: dict[type[Change[Any]], Callable[[Any, LoggedChange], Awaitable[None]]] = {
@@ -128,19 +133,25 @@ class Merger:
         it. TideError: it must be tried again."""
         request = request_of(change)
         self._places.now_ns = change.time_ns
-        for attempt in range(1, ATTEMPTS_MAX + 1):
+        attempt = 0
+        while True:
             try:
                 await self._rules[type(request)](request, change)
             except TideError as error:
                 if error.code in UNREACHABLE:
                     raise
+                if error.code is Code.NO_SPACE and self._waits_for_room:
+                    self._waits_for_room -= 1
+                    await trio.sleep(1)
+                    continue
+                attempt += 1
                 if error.code not in _OUTDATED or attempt == ATTEMPTS_MAX:
                     await self._refused(request, change, error)
                     return False
                 await trio.sleep(PAUSE_MS / 1000 * 2**attempt)
             else:
-                break
-        return True
+                self._uploads.done()
+                return True
 
     async def _refused(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
         """Put a change on the list, with the bytes that it has."""
@@ -384,6 +395,10 @@ class Merger:
         async def is_same(there: Attributes) -> bool:
             if there.kind is not Kind.FILE or moved.kind is not Kind.FILE:
                 return False
+            if moved.size and not self._uploads.has(change.target):
+                return False  # its bytes are not on this machine: they cannot be compared
+            if self._is_changed(change.target, moved):
+                return False  # others have written bytes that are nowhere else
             if await self._uploads.is_equal(change.target, there):
                 return True
             return await self._files.append(change.target, there, change.displaced)

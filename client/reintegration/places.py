@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes, Kind, was_only_marked
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.meta import MakeDirectory
@@ -17,9 +17,10 @@ from ..disconnected.change_log import ChangeLog
 from ..disconnected.conflicts import Conflict, Conflicts, telling_name
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.inode_numbers import Numbers
+from ..disconnected.records import NewFile
 from ..disconnected.tree import Tree
 from ..servers.interface import MetaServers
-from .attributes import may_still_write, was_only_marked, with_old_bytes
+from .attributes import may_still_write, with_old_bytes
 from .remote import Remote
 
 NOWHERE = 0
@@ -134,6 +135,11 @@ class Places:
     def may_be_sent(self, inode: int, at: int, count: int) -> None:
         """Bytes that were appended to a file are about to be sent: see ``ChangeLog``."""
         self._log.may_be_sent(inode, at, count)
+        self._commit()
+
+    def sends_as(self, file: NewFile) -> None:
+        """A new file is about to get its name: see ``ChangeLog``."""
+        self._log.sends_as(file)
         self._commit()
 
     def learn_directory(self, directory: int, now: Attributes, own: int = 1) -> None:

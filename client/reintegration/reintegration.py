@@ -39,7 +39,6 @@ from ..disconnected.local import Local
 from ..disconnected.logged import inodes_of, request_of
 from ..disconnected.records import Base, LoggedChange
 from ..disconnected.servers import DisconnectableServers
-from ..servers.interface import MetaServers
 from ..vfs.core import Core
 from ..vfs.metadata import Metadata
 from ..wholefile.store import Containers
@@ -107,8 +106,8 @@ class Reintegration:
             try:
                 await self._servers.settled()  # changes whose answers were lost come first
                 async with self._open_courier() as core:
-                    await self._end_earlier(core.meta)
                     claims = Claims(core.meta)
+                    await self._end_earlier(core, claims)
                     while self._may_send():
                         await self._send_all(core, claims)
                         if self._servers.state is State.REINTEGRATING:
@@ -120,14 +119,19 @@ class Reintegration:
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._servers.decide()
 
-    async def _end_earlier(self, meta: MetaServers) -> None:
+    async def _end_earlier(self, core: Core, claims: Claims) -> None:
         """If this process has died while it was sending, the servers may still carry out its last
         request, which waits for other clients. They do not when its session has ended. The outcome
-        of a batch can be asked for, as long as that session lives."""
+        of a batch can be asked for as long as that session lives."""
         earlier = self._local.log.sender
-        if earlier not in (0, meta.session) and self._local.log.sending is None:
-            await meta.call(CloseSession(earlier))
-        await self._sends_in(meta.session)
+        if earlier not in (0, core.meta.session, self._servers.session_there):
+            await self._batches(core, claims).recover()
+            await core.meta.call(CloseSession(earlier))
+        await self._sends_in(core.meta.session)
+
+    def _batches(self, core: Core, claims: Claims) -> Batches:
+        numbers = self._servers.numbers
+        return Batches(core, claims, self._containers, self._local, numbers, self._settle)
 
     async def _sends_in(self, session: int) -> None:
         """Remember the session before something is sent in it."""
@@ -168,8 +172,8 @@ class Reintegration:
     async def _send_all(self, core: Core, claims: Claims) -> None:
         """Send all changes that are due."""
         local, numbers = self._local, self._servers.numbers
-        batches = Batches(core, claims, self._containers, local, numbers, self._settle)
-        uploads = Uploads(core, self._containers)
+        batches = self._batches(core, claims)
+        uploads = Uploads(core, self._containers, local.log)
         merger = Merger(core.meta, claims, uploads, local, numbers, self._host)
         self._sent = 0
         log.info("%d changes are sent", len(local.log))
@@ -239,7 +243,9 @@ class Reintegration:
             return
         if others:  # the mode is set again when all of them are there
             changes.add(SetAttributes(inode, mode=known.mode), self._servers.clock.wall_ns())
-            self._local.journal.commit()
+        # If the answer is lost, this is not taken for a change that others have made.
+        changes.rebase(replace(base.attributes, mode=mode))
+        await self._local.journal.sync()
         hidden = (await core.meta.call(SetAttributes(there, mode=mode))).attributes
         changes.rebase(replace(with_old_bytes(hidden, base.attributes), inode=inode))
 

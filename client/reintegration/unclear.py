@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
-from ...fs.messages.meta import Create, GetAttributes, Lookup, Publish
+from ...fs.messages.meta import Change, Create, GetAttributes, Lookup, Publish
 from ..disconnected.change_log import ChangeLog
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.logged import request_of
@@ -29,6 +29,8 @@ async def was_carried_out(
     """Whether the servers have done all of a change. If so, the log knows it afterwards. All other
     changes can be carried out again."""
     request = request_of(change)
+    if isinstance(request, Create) and change.sent_as is not None:
+        return False  # `files.py` finds it, under whatever name it has got
     if isinstance(request, Create) and request.kind is Kind.FILE:
         inode = change.made
         asked: Any = Lookup(numbers.there(request.parent), request.name)
@@ -41,6 +43,7 @@ async def was_carried_out(
         reply = await meta.call(asked)
     except TideError as error:
         if error.code in _GONE:
+            _note_sent(log, request)  # and others may have saved the file anew since
             return False
         raise
     there: Attributes = reply.attributes
@@ -49,13 +52,23 @@ async def was_carried_out(
         is_same = (there.size, there.mtime_ns) == (request.size, request.mtime_ns)
     else:
         is_same = (there.kind, there.size, there.uid) == (Kind.FILE, 0, request.uid)
-    if isinstance(request, Publish) and not is_same and (base := log.base(inode)):
-        before_bytes = base.attributes.size
-        log.may_be_sent(inode, before_bytes, request.size - before_bytes)
-    if is_same:
+    if not is_same:
+        _note_sent(log, request)
+    else:
         if change.made:
             numbers.add(inode, there.inode)
         log.rebase(replace(there, inode=inode))
         if isinstance(request, Create):
             log.rebase_directory(request.parent, reply.parent)
     return is_same
+
+
+def _note_sent(log: ChangeLog, request: Change[Any]) -> None:
+    """What others have may begin with the bytes of this machine. If more was sent since, that is
+    known already."""
+    if not isinstance(request, Publish):
+        return
+    base = log.base(request.inode)
+    if base is not None and not base.sent_bytes:
+        before_bytes = base.attributes.size
+        log.may_be_sent(request.inode, before_bytes, request.size - before_bytes)

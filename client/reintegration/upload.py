@@ -11,6 +11,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.messages.meta import CreateUnnamed
+from ..disconnected.change_log import ChangeLog
 from ..file_io.file import File
 from ..vfs.core import Core
 from ..wholefile.container import Container, checksum_of_all, exactly, pieces
@@ -32,15 +33,24 @@ class Appended(NamedTuple):
     sent_bytes: int
 
 
+class Merged(NamedTuple):
+    """A file with the text that both machines have appended. ``is_newest``: this machine has the
+    same; else it was written here while that was sent."""
+
+    attributes: Attributes
+    is_newest: bool
+
+
 class Uploads:
     """Sends containers of this machine's inodes, by a client of its own: ``core``."""
 
-    def __init__(self, core: Core, containers: Containers) -> None:
+    def __init__(self, core: Core, containers: Containers, log: ChangeLog) -> None:
         self._core = core
         self._containers = containers
+        self._log = log
         self._transfers = Transfers(core)
         self._sent: dict[int, int] = {}
-        """The version, here, of the bytes that were sent last, by inode."""
+        """By inode, the data version, here, of the bytes that were sent with this change."""
 
     def has(self, inode: int) -> bool:
         """Whether there are bytes of a file."""
@@ -50,14 +60,29 @@ class Uploads:
         """Where the bytes are that a file had on the servers: see ``Conflict.base``."""
         return await self._containers.ancestor(inode, before)
 
+    def version(self, inode: int) -> int:
+        """The data version, here, of the newest bytes; 0: there are none."""
+        container = self._containers.newest(inode)
+        return 0 if container is None else container.version
+
     def is_sent(self, inode: int) -> bool:
         """Whether the newest bytes were sent already."""
         container = self._containers.newest(inode)
-        return (
-            container is not None
-            and not container.changed
-            and self._sent.get(inode) == container.version
-        )
+        if container is None or container.changed:
+            return False
+        base = self._log.base(inode)
+        before = 0 if base is None else base.sent_version
+        return 0 < container.version in (self._sent.get(inode), before)
+
+    def was_sent(self, inode: int, version: int) -> None:
+        """The servers have the bytes of this version."""
+        self._sent[inode] = version
+
+    def done(self) -> None:
+        """All that was to be done with what was sent is done: remember it."""
+        for inode, version in self._sent.items():
+            self._log.was_sent(inode, version)
+        self._sent.clear()
 
     async def publish(self, inode: int, now: Attributes, mtime_ns: int) -> Attributes:
         """Replace the content of a file, which the servers have as ``now``; LAYOUT_CHANGED if they
@@ -73,7 +98,7 @@ class Uploads:
                 container.mtime_ns = mtime_ns  # it may have been set after the last write
             published = await self._publish(container, now)
             if not container.changed:
-                self._sent[inode] = container.version
+                self.was_sent(inode, container.version)
         return published
 
     async def _publish(self, container: Container, now: Attributes) -> Attributes:
@@ -131,7 +156,7 @@ class Uploads:
                     if bytes(ours) != await self._theirs(file, there, start, end):
                         return False
                 if not container.changed:
-                    self._sent[inode] = container.version
+                    self.was_sent(inode, container.version)
         except TideError as error:
             if error.code in _UNREADABLE:
                 return False
@@ -155,17 +180,18 @@ class Uploads:
         mtime_ns: int,
         version: int,
         sending: Callable[[int, int], None],
-    ) -> Attributes | None:
+    ) -> Merged | None:
         """If both machines have only appended text to a file, put this one's behind that of the
         others; None: that is not so.
 
-        The result is also the newest content here, as ``version``. ``sending``: is told where so
-        many bytes will be, before they are sent.
+        The result is also the newest content here, as ``version``, unless more was written here
+        meanwhile. ``sending``: is told where so many bytes will be, before they are sent.
         """
         container = self._containers.newest(inode)
         before_bytes, sent_at, sent_bytes = appended
         if container is None or not _may_be_appended(container, there, appended):
             return None
+        read_version = container.version
         file = self._core.files.get(there)
         try:
             async with container.still:
@@ -179,28 +205,35 @@ class Uploads:
         if ours[:before_bytes] != theirs[:before_bytes] or b"\0" in tail + theirs[before_bytes:]:
             return None
         if theirs.endswith(tail) and there.mtime_ns == mtime_ns:
-            return there  # it was sent, and the reply was lost
+            return Merged(there, is_newest=True)  # it was sent, and the reply was lost
         is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
         if is_sent:  # so it was, and others have appended more since
             tail = tail[sent_bytes:]
         elif not before_bytes:
             return None
-        merged = self._new(inode, theirs + tail, version)
+        content = theirs + tail
+        merged = self._new(inode, content, version)
         merged.mtime_ns = mtime_ns if tail else there.mtime_ns
         try:
             if tail and not is_sent:
                 sending(len(theirs), len(tail))
             published = await self._publish(merged, there) if tail else there
-            self._containers.prefer(merged)
-            self._sent[inode] = version
+            is_same = self._containers.newest(inode) is container and not container.changed
+            is_newest = is_same and container.version == read_version
+            if is_newest:
+                self._containers.settle(merged, version, checksum_of_all(content))
+                self._containers.prefer(merged)
+                self.was_sent(inode, version)
         finally:
             self._containers.leave(merged)
-        return published
+        return Merged(published, is_newest)
 
     def _new(self, inode: int, content: Buffer, version: int) -> Container:
+        """A container that is not found after a restart. This machine's version counts until the
+        servers have the new one."""
         container = self._containers.make(inode, version)
         container.put(0, [content])
-        self._containers.settle(container, version, checksum_of_all(content))
+        self._containers.settle(container, version, None)
         return container
 
 

@@ -31,22 +31,32 @@ from ...fs.limits import (
     WRITE_TIMEOUT_MS,
 )
 from ...fs.messages.base import Message, Request
-from ...fs.messages.chunk import ChunkData, CloneChunk, ReadChunk, SyncChunk, WriteChunk
-from ...fs.messages.meta import ReportFailure
+from ...fs.messages.chunk import (
+    ChunkData,
+    ChunkFile,
+    CloneChunk,
+    LocateChunk,
+    ReadChunk,
+    SyncChunk,
+    WriteChunk,
+)
+from ...fs.messages.meta import Layout, ReportFailure
 from ...fs.messages.places import ChunkPlace, ServerPlace
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.happy_eyeballs import AllFailedError, first_success
-from ...fs.rpc.peer import Mutation
+from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
-from .future import Future
+from .future import Future, resolved
 from .interface import MetaServers
+from .local_chunks import LocalChunks
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Message)
 
 BUSY_TRIES = 20
+CAPABILITIES_MAX = 100_000
 SUSPECT_NS = 5_000_000_000
 """For so long after a server was slow or unreachable, others are asked first."""
 
@@ -65,13 +75,32 @@ class ChunkClient:
         self._host = host
         self._sequence = 0
         self._suspect_until_ns: dict[int, int] = {}
+        self._capabilities: dict[tuple[int, bool], bytes] = {}
+        """By chunk, and whether it may be written."""
+        self._local = LocalChunks(ports.disk)
+
+    def learn(self, layout: Layout, *, write: bool) -> None:
+        """Keep the capabilities in a layout. Those that are forgotten come with the next one."""
+        if len(self._capabilities) > CAPABILITIES_MAX:
+            self._capabilities.clear()
+        for place, capability in zip(layout.chunks, layout.capabilities, strict=False):
+            self._capabilities[place.handle, write] = capability
+
+    def _capability(self, handle: int, *, write: bool = False) -> bytes:
+        found = self._capabilities
+        return (not write and found.get((handle, False))) or found.get((handle, True), b"")
+
+    def close(self) -> None:
+        """Close the files that are open."""
+        self._local.close()
 
     # --- reading -------------------------------------------------------------------------
 
     async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
         """Exactly ``length`` bytes; zeros behind the end of the chunk."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
-        request = ReadChunk(place.handle, place.version, offset, length)
+        capability = self._capability(place.handle)
+        request = ReadChunk(place.handle, place.version, offset, length, capability)
 
         replicas = self._in_order(place)
         failed: set[int] = set()
@@ -100,14 +129,19 @@ class ChunkClient:
         return _exactly(length, data)
 
     def start_read(
-        self, place: ChunkPlace, offset: int, length: int
+        self, place: ChunkPlace, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
-        """The same from the first replica, without a task; None when it is not connected."""
+        """The same without a task, from this machine's disk or from the first replica; None when it
+        is not connected."""
+        here = self._local.read(place.handle, version, offset, length)
+        if here is not None:
+            return resolved(lambda: _exactly(length, memoryview(here)))
         replica = self._in_order(place)[0] if place.replicas else None
         peer = None if replica is None else self._connections.now(replica)
         if replica is None or peer is None:
             return None
-        request = ReadChunk(place.handle, place.version, offset, length)
+        capability = self._capability(place.handle)
+        request = ReadChunk(place.handle, place.version, offset, length, capability)
         result: Future[memoryview] = Future(_ignore_cancellation)
 
         def landed(outcome: ChunkData | TideError, data: memoryview) -> None:
@@ -115,12 +149,26 @@ class ChunkClient:
                 self._note(replica, outcome)
                 result.resolve(outcome)
             else:
+                if replica.host == self._host and self._local.is_wanted(place.handle):
+                    self._locate(peer, place, version)
                 result.resolve(data)
 
         self._metaservers.counters.asks(request)
         timeout_ms = CALL_TIMEOUT_MS if len(place.replicas) == 1 else READ_HEDGE_MS
         peer.post(request, timeout_ms=timeout_ms, done=landed)
         return result.add_step(lambda data: _exactly(length, data), None)
+
+    def _locate(self, peer: Peer, place: ChunkPlace, version: int) -> None:
+        """Ask a server on this machine where the file of a chunk is."""
+        changes = self._local.changes
+
+        def located(outcome: ChunkFile | TideError, sums: memoryview) -> None:
+            if isinstance(outcome, ChunkFile) and self._local.changes == changes:
+                self._local.found(place.handle, version, outcome, sums)
+
+        request = LocateChunk(place.handle, place.version, self._capability(place.handle))
+        self._metaservers.counters.asks(request)
+        peer.post(request, timeout_ms=CALL_TIMEOUT_MS, done=located)
 
     def _in_order(self, place: ChunkPlace) -> list[ServerPlace]:
         """Replicas on this machine first. The others are rotated by chunk, and suspects come
@@ -164,23 +212,37 @@ class ChunkClient:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         primary, *chain = place.replicas
         request = WriteChunk(
-            place.handle, place.version, offset, place.fresh, 0, chain, fence, sync, tuple(also)
+            place.handle,
+            place.version,
+            offset,
+            place.fresh,
+            0,
+            chain,
+            fence,
+            sync,
+            tuple(also),
+            self._capability(place.handle, write=True),
         )
         self._sequence += 1
         mutation = Mutation(self._metaservers.session, 0, self._sequence)
+        self._local.changing(place.handle)
         try:
             await self._exchange(primary, request, buffers, mutation, timeout_ms=WRITE_TIMEOUT_MS)
         except TideError as error:
             failed = failed_servers(place, error)
             self._refuse_if_final(place, error)
             await self._report(place, "write", {server: error for server in failed})
+        finally:
+            self._local.changing(place.handle)
 
     def _refuse_if_final(self, place: ChunkPlace, error: TideError) -> None:
-        """Raise an error that another layout would not avoid."""
+        """Raise an error that no other server would avoid."""
         if error.code is Code.NO_SPACE:
             # Other servers may have room, if the chunk can be elsewhere.
             if len(place.replicas) == 1 and not place.fresh:
                 raise error
+        elif error.code is Code.NO_CAPABILITY:
+            raise error  # no server failed
         elif (
             error.code not in (Code.DEVICE_ERROR, Code.CORRUPT) and not TABLE[error.code].retryable
         ):
@@ -188,7 +250,7 @@ class ChunkClient:
 
     async def sync(self, place: ChunkPlace, since: int) -> None:
         """All that was written is on stable storage on every replica."""
-        request = SyncChunk(place.handle, place.version, since)
+        request = SyncChunk(place.handle, place.version, since, self._capability(place.handle))
         failures: dict[int, TideError] = {}
 
         async def sync_one(replica: ServerPlace) -> None:
@@ -218,8 +280,16 @@ class ChunkClient:
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         request = CloneChunk(
-            place.handle, place.version, source.handle, source.version, length, source.replicas
+            place.handle,
+            place.version,
+            source.handle,
+            source.version,
+            length,
+            source.replicas,
+            self._capability(place.handle, write=True),
+            self._capability(source.handle),
         )
+        self._local.changing(place.handle)
         failures: list[TideError] = []
         digests: set[int] = set()
 
@@ -246,7 +316,10 @@ class ChunkClient:
         for server, error in failures.items():
             replica = next(r for r in place.replicas if r.server == server)
             self._note(replica, error)
-        await self._metaservers.call(ReportFailure(place.handle, place.version, sorted(failures)))
+        capability = self._capability(place.handle, write=True)
+        await self._metaservers.call(
+            ReportFailure(place.handle, place.version, sorted(failures), capability)
+        )
         reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
         raise TideError(Code.REPLICA_FAILED, f"{what} of chunk {place.handle:x} ({reasons})")
 

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 from ...fs.codec import Buffer
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
+from ...fs.messages.meta import Layout
 from ...fs.messages.places import ChunkPlace
 from .counters import Counters
 from .future import Future
@@ -177,11 +178,17 @@ class ChunkServers(Protocol):
         """Exactly ``length`` bytes, zeros behind the end of the chunk. Every replica is tried."""
         ...
 
+    def learn(self, layout: Layout, *, write: bool) -> None:
+        """A layout has come, with what lets this client use the chunks, and write them or not."""
+        ...
+
     def start_read(
-        self, place: ChunkPlace, offset: int, length: int
+        self, place: ChunkPlace, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
         """As ``read``, but sent before this returns, without a task. Only one replica is tried,
-        with a short timeout: after an error, call ``read``. None when it would have to wait."""
+        with a short timeout: after an error, call ``read``. None when it would have to wait.
+        ``version``: the data version of the file. As long as it is the same, and this client does
+        not write to the chunk, its bytes may be as they were."""
         ...
 
     async def write(

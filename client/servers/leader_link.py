@@ -28,9 +28,20 @@ from .session import OpenInodes, Session, resumption
 log = logging.getLogger(__name__)
 
 FINAL_ERRORS = frozenset(
-    {Code.WRONG_CLUSTER, Code.WRONG_PROTOCOL, Code.WRONG_ROLE, Code.INVALID, Code.BAD_CONFIG}
+    {
+        Code.WRONG_CLUSTER,
+        Code.WRONG_PROTOCOL,
+        Code.WRONG_ROLE,
+        Code.INVALID,
+        Code.BAD_CONFIG,
+        Code.ACCESS_DENIED,
+    }
 )
 """If every address answers with one of these at the first attempt, no retry will help."""
+
+SHUT_OUT_AFTER_NS = 5 * 10**9
+"""When most servers refuse this machine for so long, its access was taken away. A mode that works
+without servers does so before that."""
 
 Received: TypeAlias = tuple[Peer, int, bytes]
 """A request of a server: its connection, its method, and its fields."""
@@ -126,6 +137,7 @@ class LinkKeeper:
         self._cut_off = False
         self._ever_linked = False
         self._final_error: TideError | None = None
+        self._refused_since_ns = 0
         self._waiters = trio.lowlevel.ParkingLot()
         self._answering: dict[Received, trio.Event] = {}
         """Requests of servers that are not answered yet, and what is set when they can be. A
@@ -145,10 +157,10 @@ class LinkKeeper:
         while True:
             if self._closed:
                 raise TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
-            if self._final_error is not None:
-                raise self._final_error
             if self._cut_off and not always:
                 raise TideError(Code.NOT_CACHED, self.describe_trouble())
+            if self._final_error is not None:
+                raise self._final_error
             link = self.now
             if link is not None:
                 return link
@@ -206,6 +218,7 @@ class LinkKeeper:
             link = await self._find_link(search, peer)
             log.info("session %d is open at %s", link.session.id, link.peer.name)
             self._ever_linked = True
+            self._refused_since_ns, self._final_error = 0, None
             self.session_id = link.session.id
             self._link = link
             began_ns = self._ports.clock.monotonic_ns()
@@ -350,13 +363,32 @@ class LinkKeeper:
 
     def _give_up_if_final(self) -> None:
         assert self._search is not None
-        trouble = self._search.trouble
-        if not self._ever_linked and all(
-            address in trouble and trouble[address].code in FINAL_ERRORS
-            for address in self._members.configured
-        ):
-            self._final_error = next(iter(trouble.values()))
+        trouble, addresses = self._search.trouble, self._members.configured
+        if self._ever_linked:
+            is_final = self._is_shut_out(trouble)
+        else:
+            is_final = all(
+                address in trouble and trouble[address].code in FINAL_ERRORS
+                for address in addresses
+            )
+        if is_final:
+            self._final_error = next(
+                error for error in trouble.values() if error.code in FINAL_ERRORS
+            )
             self._waiters.unpark_all()
+            if self.session is not None:  # what is cached is not for this machine any more
+                self.expire(self.session)
+
+    def _is_shut_out(self, trouble: dict[str, TideError]) -> bool:
+        """Whether most servers refuse this machine, and not for a moment: one may have a wrong
+        clock."""
+        refusing = sum(error.code is Code.ACCESS_DENIED for error in trouble.values())
+        now_ns = self._ports.clock.monotonic_ns()
+        if 2 * refusing <= len(self._members.configured):
+            self._refused_since_ns = 0
+            return False
+        self._refused_since_ns = self._refused_since_ns or now_ns
+        return now_ns - self._refused_since_ns >= SHUT_OUT_AFTER_NS
 
     def describe_trouble(self) -> str:
         """Why there is no link, by address, for a person."""

@@ -285,7 +285,7 @@ class Appender:
 
     async def _give_back_if_wanted(self, file: File) -> None:
         turn = self._turns.get(file.inode)
-        if turn is not None and turn.waited and not file.appending.statistics().tasks_waiting:
+        if turn is not None and turn.waited and not file.appending.waiting:
             await self._give_back(file)
 
     async def _give_back(self, file: File) -> None:

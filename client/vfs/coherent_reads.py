@@ -14,7 +14,7 @@ from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.limits import CONTENTS_MAX, INLINE_MAX_BYTES
-from ...fs.messages.promises import GetContents
+from ...fs.messages.promises import Contents, GetContents
 from ..file_io.file import File
 from ..file_io.readahead import DirectoryReadAhead
 from ..servers.future import finally_, then
@@ -30,19 +30,16 @@ class CoherentReads:
         """``settle`` returns when all writes have reached the servers, or never will."""
         self._meta = core.meta
         self._clock = core.clock
-        self._nursery = core.nursery
         self._files = core.files
         self._cache_bytes = core.files.blocks.capacity_bytes
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
-        self._names = core.names
         self._kernel_pages = core.kernel_pages
         self._reintegrator = core.reintegrator
         self._promises = core.promises
         self._reader = core.reader
         self._settle = settle
         self._siblings = DirectoryReadAhead(core.metadata.names.inodes)
-        self._fetching_siblings = False
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Bytes of one version, which was the current one at some time during the call."""
@@ -50,19 +47,38 @@ class CoherentReads:
         if file.has_deferred and self._reintegrator.is_new(file.inode):
             self._kernel_pages.filled(file)
             return self._reader.read_new(file, offset, length)
-        if self._attributes.trusted(file.inode) is not None and not file.half_written:
-            end = min(offset + length, file.size)
-            if offset >= end:
-                return b""
-            if file.valid.covers(offset, end):
-                self._kernel_pages.filled(file)
-                return file.get(offset, end)
+        found = self._from_memory(file, offset, length)
+        if found is not None:
+            return found
+        if self._is_settled(file):
             unit_bytes = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
             asked = self._reader.ask(file, offset, length, unit_bytes, keep=not opened.paged)
             if asked is not None:
                 return self._read_if_promised(opened, offset, length, asked)
-        self._fetch_siblings(file)
+            if file.inline is not False and self._is_small_and_missing(file.inode):
+                return self._read_small(opened, offset, length)
         return self._read_when_promised(opened, offset, length)
+
+    def _is_settled(self, file: File) -> bool:
+        """Whether it is promised, and its bytes are there to stay."""
+        return (
+            self._attributes.trusted(file.inode) is not None
+            and not file.half_written
+            and not file.is_in_doubt(self._meta.session)
+        )
+
+    def _from_memory(self, file: File, offset: int, length: int) -> Buffer | None:
+        """Promised bytes, if they are cached."""
+        if not self._is_settled(file):
+            return None
+        end = min(offset + length, file.size)
+        if offset >= end:
+            return b""
+        if not file.valid.covers(offset, end):
+            return None
+        self._kernel_pages.filled(file)
+        self._siblings.was_read(file.inode)
+        return file.get(offset, end)
 
     def _read_if_promised(
         self, opened: OpenFile, offset: int, length: int, asked: Awaitable[Buffer]
@@ -85,17 +101,26 @@ class CoherentReads:
         lives = self._clock.monotonic_ns() < self._meta.lease_until_ns
         return lives and connection == self._attributes.connection and not file.half_written
 
-    def _fetch_siblings(self, file: File) -> None:
-        """A file must be read from the servers. If it is one of many small files that are read in
-        order, fetch the next ones, too."""
-        directory, inode = self._names.last_found
-        if inode != file.inode or file.size > INLINE_MAX_BYTES or self._fetching_siblings:
-            return
-        following = self._siblings.next_in(directory)
+    def _read_small(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
+        """Fetch a file that is probably in its inode, whole and with its promise. If it is one of
+        many that are read in order, fetch the next ones, too."""
+        file = opened.file
+        known = self._attributes.peek(file.inode)
+        following = self._siblings.next_in(known.parent) if known and known.parent else iter(())
         wanted = list(islice(filter(self._is_small_and_missing, following), CONTENTS_MAX))
-        if wanted:
-            self._fetching_siblings = True
-            self._nursery.start_soon(self._fetch_contents, wanted)
+        wanted = [inode for inode in wanted if inode != file.inode][: CONTENTS_MAX - 1]
+        self._siblings.fetched(wanted)
+
+        def learned(answer: tuple[Contents, Buffer]) -> MaybeAwaitable[Buffer]:
+            self._metadata.learn_contents(answer)
+            found = self._from_memory(file, offset, length)
+            return self._read_when_promised(opened, offset, length) if found is None else found
+
+        return then(
+            self._meta.start_exchange(GetContents([file.inode, *wanted])),
+            learned,
+            lambda _: self._read_when_promised(opened, offset, length),
+        )
 
     def _is_small_and_missing(self, inode: int) -> bool:
         known, file = self._attributes.peek(inode), self._files.peek(inode)
@@ -107,17 +132,12 @@ class CoherentReads:
             and not self._reintegrator.touches(inode)
         )
 
-    async def _fetch_contents(self, inodes: list[int]) -> None:
-        try:
-            with suppress(TideError):
-                asked = self._meta.start_exchange(GetContents(inodes))
-                await then(asked, self._metadata.learn_contents)
-        finally:
-            self._fetching_siblings = False
-
     async def _read_when_promised(self, opened: OpenFile, offset: int, length: int) -> Buffer:
         file = opened.file
         while True:
+            if file.is_in_doubt(self._meta.session):
+                with suppress(TideError):
+                    await self._reintegrator.flush()
             if file.half_written:
                 # These changes could still be lost with this mount: then a reader would have seen
                 # bytes that the file never had. (``appending``: a write(2) in progress sends them.)

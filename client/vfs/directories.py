@@ -12,7 +12,7 @@ from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages.meta import DirectoryEntry, GetAttributes, Listing, Node, ReadDirectory
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS
-from ..cache.listings import Lookups, Page
+from ..cache.listings import NAMES_OF_ONE_LOOKUP, Lookups, Page
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Ground, Mode
 from ..modlog.reintegrate import Reintegrator
@@ -25,6 +25,7 @@ from .kernel import Kernel
 from .local_servers import LocalServers
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
+from .tree_walks import TreeWalks
 
 
 class Directories:
@@ -59,6 +60,7 @@ class Directories:
         self._reintegrator = reintegrator
         self._local = local
         self._lookups = Lookups()
+        self._walks = TreeWalks(self._names, self._listings)
         self._learning: set[int] = set()
         """Directories whose names are all being fetched."""
 
@@ -127,9 +129,18 @@ class Directories:
         directory = self._open.get(handle)
         # rewinddir(3) must show new entries.
         entries = directory.stream.behind(cookie) if cookie else None
-        return (
-            self._readdir(directory, cookie) if entries is None else self._told(directory, entries)
-        )
+        if entries is not None:
+            return self._told(directory, entries)
+        if not cookie:
+            directory.ahead = self._walks.coming.get(directory.inode)
+        version = directory.stream.listed if cookie else self._version_at_hand(directory)
+        if version is not None and directory.ahead is None:
+            with self._coming(directory):
+                page = self._page_again(directory, cookie, version)
+            if page is not None:
+                self._turn(directory, cookie, page)
+                return self._told(directory, directory.stream.behind(cookie) or [])
+        return self._readdir(directory, cookie, version)
 
     def _told(
         self, directory: OpenDirectory, entries: list[DirectoryEntry]
@@ -155,14 +166,38 @@ class Directories:
             return 0
         return now_ns + self._metadata.kernel_timeout_ms(now_ns)(cached) * NS_PER_MS
 
+    def _turn(self, directory: OpenDirectory, cookie: int, page: Page) -> Page:
+        """Go on with another page; the part of it that is shown."""
+        if cookie == 0:
+            self._metadata.was_read(directory.inode)
+            self._walk_on(directory.inode, page)
+        return directory.stream.turn(cookie, page)
+
+    def _walk_on(self, inode: int, page: Page) -> None:
+        """A directory is listed from its start: fetch those that may come next. The requests are
+        sent here, together."""
+        if not (self._mode.promises and self._meta.is_linked):
+            return
+        for following in self._walks.listed(inode, page):
+            self._nursery.start_soon(self._fetch_next, following, self._fetch_whole(following))
+
+    async def _fetch_next(self, inode: int, asked: Awaitable[NewPage]) -> None:
+        try:
+            await self._fetch_ahead(asked, self._walks.coming[inode])
+        finally:
+            del self._walks.coming[inode]
+
     async def _readdir(
-        self, directory: OpenDirectory, cookie: int
+        self, directory: OpenDirectory, cookie: int, version: int | None
     ) -> list[tuple[DirectoryEntry, Known]]:
         inode, stream = directory.inode, directory.stream
         try:
             with self._coming(directory):
                 new = await self._fetched_ahead(directory, cookie)
-                page = None if new else await self._page_again(directory, cookie)
+                page = None
+                if new is None:
+                    version = await self._ask_version(inode) if version is None else version
+                    page = self._page_again(directory, cookie, version)
                 if page is None:
                     new = new or await self._fetch(inode, cookie)
                     page = self._go_on(inode, stream, cookie, new)
@@ -171,14 +206,12 @@ class Directories:
             if error.code is Code.STALE_HANDLE:
                 return []  # it was removed, so it was empty
             raise
-        page = stream.turn(cookie, page)
+        page = self._turn(directory, cookie, page)
         if new and not page.end and self._mode.promises:
             # The request is sent here: tasks run when the kernel has nothing more to ask.
             asked = self._fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
             self._nursery.start_soon(self._fetch_ahead, asked, directory.ahead)
-        if cookie == 0:
-            self._metadata.was_read(inode)
         return self._told(directory, stream.behind(cookie) or [])
 
     def _coming(self, directory: OpenDirectory) -> AbstractContextManager[None]:
@@ -189,10 +222,9 @@ class Directories:
             directory.read = True
         return self._kernel_listings.coming(directory.inode)
 
-    async def _page_again(self, directory: OpenDirectory, cookie: int) -> Page | None:
+    def _page_again(self, directory: OpenDirectory, cookie: int, version: int) -> Page | None:
         """A cached page, if everything in it is still valid."""
         inode, stream = directory.inode, directory.stream
-        version = stream.listed if cookie else await self._version_at_start(directory)
         if version != self._names.version(inode):
             return None
         page = self._listings.get(inode, version, cookie)
@@ -202,23 +234,24 @@ class Directories:
         stream.version = 0  # names of the earlier pages may be forgotten by now
         return page
 
-    async def _version_at_start(self, directory: OpenDirectory) -> int:
+    def _version_at_hand(self, directory: OpenDirectory) -> int | None:
         """The version of a directory that is listed from its start; 0: no page is cached that might
-        be of it."""
+        be of it; None: the servers must be asked."""
         asked, directory.asked = directory.asked, 0
-        if asked and self._attributes.trusted(directory.inode) is not None:
+        is_trusted = self._attributes.trusted(directory.inode) is not None
+        if asked and is_trusted:
             return asked  # opendir has just got it
         known = self._listings.version(directory.inode)
         if known is None:
             return 0
-        if self._mode.promises and self._attributes.trusted(directory.inode) is not None:
-            return known
+        return known if self._mode.promises and is_trusted else None
 
+    def _ask_version(self, inode: int) -> Awaitable[int]:
         def learn(reply: Node) -> int:
             self._metadata.absorb(reply.attributes, promised=reply.promised)
             return reply.attributes.data_version
 
-        return await then(self._meta.start(GetAttributes(directory.inode)), learn)
+        return then(self._meta.start(GetAttributes(inode)), learn)
 
     async def _fetch_ahead(self, asked: Awaitable[NewPage], ahead: PageAhead) -> None:
         """While the entries of a page are looked at, the metaserver can collect the next ones."""
@@ -252,6 +285,7 @@ class Directories:
         for entry in reply.entries:
             self._metadata.absorb(entry.attributes, promised=reply.promised)
             self._names.put(inode, entry.name, entry.attributes.inode, version)
+            self._metadata.is_in(inode, entry.attributes)
         inodes = [entry.attributes.inode for entry in reply.entries]
         page = Page(cookie, reply.entries, reply.end, inodes, reply.directory.size)
         if self._mode.cache_data:
@@ -270,6 +304,34 @@ class Directories:
             stream.version = 0
         stream.listed = version
         return page
+
+    def is_listed_first(self, inode: int) -> bool:
+        """Whether to list a directory before a name in it is looked up: it has few, and none of
+        them is known. Who looks at one of them mostly goes on with the others. (What this machine
+        lists in place of the servers may lack names that they have.)"""
+        is_asked = self._mode.promises and self._meta.is_linked
+        directory = self._attributes.trusted(inode) if is_asked else None
+        return (
+            directory is not None
+            and 0 < directory.attributes.size <= NAMES_OF_ONE_LOOKUP
+            and self._names.knows_none(inode)
+        )
+
+    def list_unhindered(self, inode: int) -> Awaitable[None]:
+        """Fetch the listing of a small directory, unless others would be waited for."""
+        coming = self._walks.coming.get(inode)
+        if coming is not None:
+            return coming.arrived.wait()
+        return then(self._fetch_whole(inode), lambda new: self._walk_on(inode, new.page))
+
+    def _fetch_whole(self, inode: int) -> Awaitable[NewPage]:
+        def learn(reply: Listing) -> NewPage:
+            new = self._fetched(0, reply)
+            self._go_on(inode, DirectoryStream(), 0, new)
+            return new
+
+        request = ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
+        return then(self._meta.start(request), learn)
 
     def looked_up(self, inode: int) -> None:
         """A name in a directory had to be looked up on the servers."""

@@ -17,6 +17,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FILE_MAX_BYTES
 from ...fs.messages.meta import Content, Create, CreateUnnamed, Entry, Node, Open
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.table import Holder
 from ..servers.future import settled, then
@@ -59,6 +60,8 @@ class FileOperations:
     ) -> MaybeAwaitable[Opened]:
         """Open a file under a promise, or ask the servers for its current version. Cached bytes of
         another version are dropped."""
+        if flags & (os.O_ACCMODE | os.O_TRUNC) and is_in_snapshot(inode):
+            raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         file = self._open_files.open_promised(inode)
         if file is not None:
             return self._contents.open(file, flags, kill_privileges=kill_privileges)

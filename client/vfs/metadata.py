@@ -33,6 +33,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.promises import Contents
 from ...fs.ports.clock import Clock
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..cache.atimes import Readings
 from ..cache.attributes import AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
@@ -169,6 +170,14 @@ class Metadata:
             file = self._files.peek(inode)
             if file is not None and not file.has_deferred:
                 file.see(attributes)
+
+    def is_in(self, parent: int, attributes: Attributes) -> None:
+        """An inode was found in a directory. If it is one itself, that is its ``..``."""
+        cached = self.attributes.peek(attributes.inode)
+        if cached is not None:
+            cached.parent = parent
+        if attributes.kind is Kind.DIRECTORY:
+            self.names.put(attributes.inode, b"..", parent, attributes.data_version)
 
     def _kernel_is_behind(self, inode: int, is_directory: bool) -> None:
         """Attributes have changed under a promise, so by an operation of this mount. The kernel may
@@ -395,6 +404,7 @@ class Metadata:
         """Names in a directory may be wrong, and its version does not show that: forget them, and
         do not let the kernel keep its listing."""
         self.names.forget(directory)
+        self.listings.forget(directory)
         self.kernel_listings.forget(directory)
 
     # --- removed and closed files
@@ -439,7 +449,7 @@ class Metadata:
         """Note that an inode was read. Its atime is sent to the servers later. The kernel must ask
         for it, as it may go on reading from its own pages."""
         cached = self.attributes.get(inode)
-        if cached is None:
+        if cached is None or is_in_snapshot(inode):
             return
         if not self.readings.note(self.known(cached.attributes).attributes, self._clock.wall_ns()):
             return

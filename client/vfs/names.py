@@ -30,6 +30,7 @@ from ...fs.messages.meta import (
     Target,
     Unlink,
 )
+from ...fs.snapshot_inodes import HIDDEN
 from ..cache.attributes import Cached
 from ..cache.dentries import ABSENT
 from ..modes import Ground, Mode
@@ -71,14 +72,27 @@ class Names:
         self._local_changes = local_changes
         self._directories = directories
         self._exclusive = exclusive
-        self.last_found: tuple[int, int] = (0, 0)
-        """The directory and inode of the existing name that was looked up last."""
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
+        known = self._remembered(parent, name)
+        if known is not None:
+            return known
+        if name in DOTS or not self._directories.is_listed_first(parent):
+            return self._lookup(parent, name)
+        return then(
+            self._directories.list_unhindered(parent),
+            lambda _: self._remembered(parent, name) or self._lookup(parent, name),
+            lambda _: self._lookup(parent, name),
+        )
+
+    def _remembered(self, parent: int, name: bytes) -> MaybeAwaitable[Known] | None:
+        """The inode of a name, or NO_ENTRY, if the caches tell; None: they do not."""
         directory = self._attributes.trusted(parent)
         if directory is not None and self._mode.entries.ground is not Ground.NEVER:
             found = self._names.get(parent, name)
+            if found is ABSENT and name in HIDDEN:
+                return None  # it is in no listing
             if found is ABSENT and name not in DOTS:
                 if (
                     directory.seen_ns < self._metadata.changed_elsewhere_ns
@@ -89,9 +103,8 @@ class Names:
             if isinstance(found, int):
                 cached = self._attributes.trusted(found)
                 if cached is not None and (not cached.attributes.caching or self._hears_of(cached)):
-                    self.last_found = parent, found
                     return self._metadata.known_of(cached, parent)
-        return self._lookup(parent, name)
+        return None
 
     def _hears_of(self, directory: Cached) -> bool:
         """Whether the cached attributes of a directory can be used. One with another mode may have
@@ -121,10 +134,10 @@ class Names:
             return self._learned(parent, name, reply)
 
         def failed(error: TideError) -> None:
-            if error.code is Code.NO_ENTRY:
+            if error.code is Code.NO_ENTRY and name not in HIDDEN:
                 # This counts only if the directory still has the version from before the request.
                 self._names.put(parent, name, ABSENT, version)
-            else:
+            elif error.code is not Code.NO_ENTRY:
                 self._metadata.failed_in(parent, error)
 
         return then(self._meta.start(Lookup(parent, name)), learn, failed)
@@ -132,8 +145,9 @@ class Names:
     def _learned(self, parent: int, name: bytes, reply: Entry) -> Known:
         self._metadata.absorb(reply.attributes, promised=reply.promised)
         inode = reply.attributes.inode
-        self.last_found = parent, inode
         self._names.put(parent, name, inode, reply.parent.data_version)
+        if name not in DOTS:
+            self._metadata.is_in(parent, reply.attributes)
         is_right = self._names.get(parent, name) == inode
         if not is_right:  # the directory has another version by now
             self._names.may_exist(parent, name)
@@ -175,7 +189,6 @@ class Names:
         def learn(reply: Entry) -> Known:
             known = self.made(parent, name, reply)
             made = reply.attributes
-            self._names.put(made.inode, b"..", parent, made.data_version)
             self._names.is_complete(made.inode, made.data_version)
             return known
 

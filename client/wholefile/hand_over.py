@@ -9,7 +9,7 @@ nothing else runs meanwhile.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ...fs.attributes import Attributes
@@ -43,7 +43,9 @@ class HandOver:
         for record in records:
             self._local.learn(_request_of(record), record.reply)
 
-    def go_on(self) -> None:
+    def go_on(self, guessed: Iterable[int]) -> None:
+        for directory in guessed:
+            self._metadata.forget_names(directory)
         self._reintegrator.go_on()
 
     def hand_over(self) -> None:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from functools import partial
 
 from ...fs.errors import TideError
 from ...fs.messages.meta import Publish
@@ -145,6 +146,10 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         detail = f"{len(kept)} files were written just before the end of the log was lost"
         more = f", and {len(kept) - 10} more there" if len(kept) > 10 else ""
         _tell(ports, local, "/", kept[0], f"{detail}: {', '.join(kept[:10])}{more}", also=kept)
+    if not journal.is_same_boot:
+        containers.checked = partial(
+            local.conflicts.correct, local.conflicts.told(), ports.disk.exists
+        )
     for ours in local.conflicts.untold(containers.kept_aside()):
         _tell(ports, local, "/", ours, f"what was written here could not be used. It is in {ours}")
     if not journal.is_same_boot:
@@ -177,14 +182,19 @@ class Leftovers:
         found = [*self._containers.only_here(), *self._containers.left]
         for container in sorted(found, key=lambda one: one.version, reverse=True):
             try:
-                if self._was_sent(container) or await self._is_of_use(container):
+                sent_as = self._sent_as(container)
+                if sent_as and self._is_current(container, sent_as):
+                    continue
+                if not sent_as and await self._is_of_use(container):
                     continue
             except TideError as error:
                 log.warning("inode %d cannot be logged yet: %s", container.inode, error)
                 continue
             if container in self._containers.left:
                 self._containers.left.remove(container)
-            if self._was_unsynced(container):
+            if sent_as:
+                self._containers.drop(container)
+            elif self._was_unsynced(container):
                 ours = self._containers.set_aside(container)
                 self.unsynced.append((container.inode, ours))
             elif self._keeps and (container.changed or await self._containers.verify(container)):
@@ -196,10 +206,10 @@ class Leftovers:
     async def _is_of_use(self, container: Container) -> bool:
         inode = self._emulator.tree.inode(container.inode)
         is_local = is_only_here(container) or container.inode >= FIRST_LOCAL_INODE
-        if inode is None or not inode.links:
+        if inode is None:
             return not is_local  # see `recovery.py`
-        if self._was_unsynced(container):
-            return False
+        if not inode.links or self._was_unsynced(container):
+            return False  # without a name it is gone with the process that had it open
         if container.version == inode.data_version:
             if container.changed:
                 await self._take_over(container)
@@ -211,14 +221,19 @@ class Leftovers:
         await self._take_over(container)  # that version was changed in place, and became this one
         return True
 
-    def _was_sent(self, container: Container) -> bool:
-        """Whether the servers have got the bytes, and only the name of the container was old."""
-        inode, log = self._emulator.tree.inode(container.inode), self._emulator.log
-        if inode is None or container.changed or log.stores(inode.number):
+    def _sent_as(self, container: Container) -> int:
+        """The data version that its bytes have got on the servers, 0: they have not got them."""
+        if container.changed or self._emulator.log.stores(container.inode):
+            return 0
+        return self._emulator.tree.sent_as(container.inode, container.version)
+
+    def _is_current(self, container: Container, sent_as: int) -> bool:
+        """Of one that the servers have got: whether the file is still like that, and only the name
+        of the container was old."""
+        inode = self._emulator.tree.inode(container.inode)
+        if inode is None or inode.data_version != sent_as:
             return False
-        if not self._emulator.tree.was_sent(inode.number, container.version):
-            return False
-        self._containers.settle(container, inode.data_version, container.checksum)
+        self._containers.settle(container, sent_as, container.checksum)
         return True
 
     def _was_unsynced(self, container: Container) -> bool:
@@ -260,3 +275,4 @@ async def verify(containers: Containers) -> None:
             await containers.verify(container)
         finally:
             containers.leave(container)
+    containers.checked()

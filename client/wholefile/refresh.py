@@ -84,6 +84,9 @@ class Refresher:
             after = self._attributes.trusted(inode)
             if after is not None and after.attributes.change == change:
                 self._servers.catch_up()
+                known = self._tree.inode(inode)
+                if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
+                    return  # the answers are those of this machine, which may be older
                 self._tree.all_xattrs(inode, change, values)
                 return
         raise TideError(Code.BUSY, "others change it all the time")

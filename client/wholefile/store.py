@@ -96,6 +96,8 @@ class Containers:
         """Called when bytes that only this machine has are damaged: they are kept at this path."""
         self.outdated: Callable[[Container, str], None] = _untold
         """The same for what was synced, and is of an older version than the servers have."""
+        self.checked: Callable[[], None] = _nothing
+        """Called when everything was checked once that only this machine has."""
         self._broken: set[Container] = set()
         """Those that are damaged, as long as they are open."""
         self._unsynced: dict[Container, None] = {}

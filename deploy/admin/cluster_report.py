@@ -161,7 +161,7 @@ def add_local(
 ) -> None:
     """Add members that only the folder knows, and the reasons why members do not work."""
     report.cluster = cluster.file.cluster
-    report.replicas = cluster.file.replicas
+    report.replicas = report.replicas or cluster.file.replicas
     report.mounts = [_mount_report(ref) for ref in users]
     known = {server.id: server for server in report.servers}
     members = []

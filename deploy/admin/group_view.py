@@ -93,6 +93,11 @@ class GroupView(NamedTuple):
         now = self.configuration
         return now is not None and 2 * len(self.up() & {*now.voters}) > len(now.voters)
 
+    def refuses(self) -> bool:
+        """Whether all members refuse to answer, which will not change by itself."""
+        errors = [one.error for one in self.members]
+        return all(error is not None and error.code not in RETRYABLE for error in errors)
+
     def find(self, server: int) -> MemberView | None:
         """The member with this id."""
         return next((one for one in self.members if one.server == server), None)
@@ -157,7 +162,7 @@ class GroupObserver:
             view = await self.observe()
             if view.leader is not None:
                 return view
-            if trio.current_time() - began >= patience_ms / 1000:
+            if view.refuses() or trio.current_time() - began >= patience_ms / 1000:
                 raise no_leader_error(view)
             await trio.sleep(POLL_MS / 1000)
 

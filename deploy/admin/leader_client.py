@@ -7,6 +7,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.messages.base import Message, Request
 from .group_view import LEADER_TIMEOUT_MS, RETRYABLE, VIEW_INTERVAL_MS, GroupObserver
+from .rpc_client import ASK_TIMEOUT_MS
 
 R = TypeVar("R", bound=Message)
 
@@ -18,7 +19,7 @@ class LeaderClient:
         self._observer = observer
         self._addresses: list[str] = []
 
-    async def ask(self, request: Request[R]) -> R:
+    async def ask(self, request: Request[R], *, timeout_ms: int = ASK_TIMEOUT_MS) -> R:
         """The reply. TideError: the leader refused, or nobody answered for LEADER_TIMEOUT_MS."""
         began = trio.current_time()
         while True:
@@ -27,7 +28,9 @@ class LeaderClient:
                 assert view.leader is not None
                 self._addresses = view.leader.addresses
             try:
-                return await self._observer.client.ask(self._addresses, request)
+                return await self._observer.client.ask(
+                    self._addresses, request, timeout_ms=timeout_ms
+                )
             except TideError as error:
                 waited_ms = (trio.current_time() - began) * 1000
                 if error.code not in RETRYABLE or waited_ms > LEADER_TIMEOUT_MS:

@@ -25,7 +25,7 @@ PROGRESS_EVERY_MS = 2_000
 
 def wait_leader(target: Target) -> GroupView:
     """The members, as soon as there is a leader; TideError when there is none."""
-    return run_with_client(target.cluster_id, lambda client: target.observer(client).wait_leader())
+    return run_with_client(target.way, lambda client: target.observer(client).wait_leader())
 
 
 def configuration_of(view: GroupView) -> Configuration:
@@ -66,7 +66,7 @@ def _of_leader(
         f" {target.name}`, and repeat the command"
     )
     try:
-        run_with_client(target.cluster_id, work)
+        run_with_client(target.way, work)
     except KeyboardInterrupt:
         raise Failure(Exit.INTERRUPTED, f"interrupted: {remedy}") from None
     except TideError as error:
@@ -121,7 +121,9 @@ def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[Ser
     now = configuration_of(view)
     found = []
     for status, addresses in zip(
-        run_with_client(view.leader.status.cluster, work), wanted, strict=True
+        run_with_client(target.way._replace(cluster=view.leader.status.cluster), work),
+        wanted,
+        strict=True,
     ):
         if status.role != JOINING and status.server not in [*now.voters, *now.learners]:
             raise Failure(

@@ -1,6 +1,7 @@
 """Which directory a mount shows, and in which mode, according to the volumes of the cluster."""
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -11,12 +12,11 @@ from ...client.mount.remembered import remembered
 from ...client.options import MountOptions
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
-from ...fs.messages.hello import ANY_CLUSTER
 from ...fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume
 from ..exits import Exit, Failure, failure_of
 from .group_view import GroupObserver
 from .leader_client import LeaderClient
-from .rpc_client import RpcClient, run_with_client
+from .rpc_client import RpcClient, Way, run_with_client
 
 
 class VolumeRoot(NamedTuple):
@@ -26,11 +26,20 @@ class VolumeRoot(NamedTuple):
     mode: Mode
 
 
-def choose_volume(addresses: Sequence[str], options: MountOptions, point: str) -> VolumeRoot:
+def choose_volume(
+    addresses: Sequence[str],
+    options: MountOptions,
+    point: str,
+    own: int = 0,
+    identity: Path | None = None,
+) -> VolumeRoot:
     """The selected volume. The mode is that of the options, of the volume, or the default. If no
-    server answers, both are those of an earlier mount on this point that works without servers."""
+    server answers, both are those of an earlier mount on this point that works without servers.
+
+    ``own``: the root of the only volume that this machine may use; 0: it may use all.
+    ``identity``: see ``Way``."""
     if options.is_mode_asked and not options.volume:
-        return VolumeRoot(ROOT, options.mode)
+        return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 
     async def ask(client: RpcClient) -> list[Volume]:
@@ -42,7 +51,7 @@ def choose_volume(addresses: Sequence[str], options: MountOptions, point: str) -
         raise TideError(Code.DISCONNECTED, f"no answer from {', '.join(addresses)}")
 
     try:
-        listed = run_with_client(ANY_CLUSTER, ask)
+        listed = run_with_client(Way(identity=identity), ask)
     except TideError as error:
         if failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
@@ -54,6 +63,10 @@ def choose_volume(addresses: Sequence[str], options: MountOptions, point: str) -
         there = ", ".join(volumes)
         raise Failure(Exit.WRONG, f"there is no volume {options.volume}; there are: {there}")
     volume = volumes.get(options.volume or ROOT_VOLUME)
+    if own and not options.volume:
+        volume = next((one for one in listed if one.root == own), None)
+    if volume is None and own:
+        raise Failure(Exit.WRONG, "the volume that this machine may use was removed")
     if volume is None:
         return VolumeRoot(ROOT, options.mode)
     asks = bool(volume.mode) and not options.is_mode_asked

@@ -16,6 +16,8 @@ from ...fs.messages.names import FindNames, FoundName
 R = TypeVar("R", bound=Message)
 
 ROOT = 1
+SEARCHED_AT_ONCE = 10_000
+"""A request has so many inodes at most."""
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
 
 
@@ -42,21 +44,14 @@ async def inode_at(leader_client: RequestSender, path: str) -> int:
 
 async def paths_of(leader_client: RequestSender, inodes: Iterable[int]) -> dict[int, list[str]]:
     """The paths of these inodes, sorted. Inodes without a name are omitted."""
-    wanted = set(inodes)
-    directories: dict[int, bytes | None] = {ROOT: b""}
-    found: dict[int, list[str]] = {}
-    for one in await _search(leader_client, wanted) if wanted else []:
-        if one.directory not in directories:
-            directories[one.directory] = await _path(leader_client, one.directory, directories)
-        above = directories[one.directory]
-        if above is not None:
-            found.setdefault(one.inode, []).append(shown(above + b"/" + one.name))
-    return {inode: sorted(paths) for inode, paths in found.items()}
+    directories = Directories(leader_client, ROOT)
+    found = await directories.names_of(inodes)
+    return {inode: sorted(map(shown, paths)) for inode, paths in found.items()}
 
 
 async def directory_path(leader_client: RequestSender, directory: int) -> str:
     """The path of a directory; empty when it cannot be reached from the root."""
-    found = await _path(leader_client, directory, {ROOT: b""})
+    found = await Directories(leader_client, ROOT).path(directory)
     return "" if found is None else shown(found or b"/")
 
 
@@ -65,45 +60,66 @@ def shown(path: bytes) -> str:
     return path.decode(errors="backslashreplace")
 
 
-async def _search(leader_client: RequestSender, wanted: set[int]) -> list[FoundName]:
-    """All names of these inodes. This goes through all names in the file system."""
-    found: list[FoundName] = []
-    directory, name, end = 0, b"", False
-    while not end:
-        request = FindNames(sorted(wanted), directory, name, NAMES_LOOKED_AT_MAX)
-        piece = await leader_client.ask(request)
-        found += piece.found
-        directory, name, end = piece.directory, piece.name, piece.end
-    return found
+class Directories:
+    """The paths of directories below ``top``, which is the empty path. Each is looked up once."""
 
+    def __init__(self, leader_client: RequestSender, top: int) -> None:
+        self._leader_client = leader_client
+        self._paths: dict[int, bytes | None] = {top: b""}
 
-async def _path(
-    leader_client: RequestSender, directory: int, known: dict[int, bytes | None]
-) -> bytes | None:
-    """The path of a directory; None when it does not exist."""
-    names: list[bytes] = []
-    at = directory
-    while known.get(at) is None:
-        try:
-            parent = (await leader_client.ask(Lookup(at, b".."))).attributes.inode
-        except TideError as error:
-            if error.code in (Code.STALE_HANDLE, Code.NO_ENTRY):
+    async def path(self, directory: int) -> bytes | None:
+        """The path of a directory; None when it is not below the top, or does not exist."""
+        if directory not in self._paths:
+            self._paths[directory] = await self._search(directory)
+        return self._paths[directory]
+
+    async def names_of(self, inodes: Iterable[int]) -> dict[int, list[bytes]]:
+        """All paths of these inodes. This goes through all names in the file system."""
+        found: dict[int, list[bytes]] = {}
+        wanted = sorted(set(inodes))
+        for start in range(0, len(wanted), SEARCHED_AT_ONCE):
+            for one in await self._find(wanted[start : start + SEARCHED_AT_ONCE]):
+                above = await self.path(one.directory)
+                if above is not None:
+                    found.setdefault(one.inode, []).append(above + b"/" + one.name)
+        return found
+
+    async def _find(self, wanted: list[int]) -> list[FoundName]:
+        found: list[FoundName] = []
+        directory, name, end = 0, b"", False
+        while not end:
+            request = FindNames(wanted, directory, name, NAMES_LOOKED_AT_MAX)
+            piece = await self._leader_client.ask(request)
+            found += piece.found
+            directory, name, end = piece.directory, piece.name, piece.end
+        return found
+
+    async def _search(self, directory: int) -> bytes | None:
+        """Go up to a directory whose path is known."""
+        names: list[bytes] = []
+        at = directory
+        while at not in self._paths:
+            try:
+                parent = (await self._leader_client.ask(Lookup(at, b".."))).attributes.inode
+            except TideError as error:
+                if error.code in (Code.STALE_HANDLE, Code.NO_ENTRY):
+                    return None
+                raise
+            name = await self._name_in(parent, at)
+            if name is None:
                 return None
-            raise
-        name = await _name_in(leader_client, parent, at)
-        if name is None:
-            return None
-        names.append(name)
-        at = parent
-    return b"/".join([known[at] or b"", *reversed(names)])
+            names.append(name)
+            at = parent
+        above = self._paths[at]
+        return None if above is None else b"/".join([above, *reversed(names)])
 
-
-async def _name_in(leader_client: RequestSender, parent: int, directory: int) -> bytes | None:
-    """The name of a directory in ``parent``; None when it was renamed or removed meanwhile."""
-    at, name, end = parent, b"", False
-    while at == parent and not end:
-        piece = await leader_client.ask(FindNames([directory], at, name, NAMES_LOOKED_AT_MAX))
-        if piece.found:
-            return piece.found[0].name
-        at, name, end = piece.directory, piece.name, piece.end
-    return None
+    async def _name_in(self, parent: int, directory: int) -> bytes | None:
+        """The name of a directory in ``parent``; None when it was renamed or removed meanwhile."""
+        at, name, end = parent, b"", False
+        while at == parent and not end:
+            request = FindNames([directory], at, name, NAMES_LOOKED_AT_MAX)
+            piece = await self._leader_client.ask(request)
+            if piece.found:
+                return piece.found[0].name
+            at, name, end = piece.directory, piece.name, piece.end
+        return None

@@ -1,13 +1,15 @@
 """RPC requests to metaservers from a command."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from pathlib import Path
+from typing import NamedTuple, TypeVar
 
 import trio
 
+from ...fs.access.keyring import client_network
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message, Request
-from ...fs.messages.hello import CLIENT, METASERVER
+from ...fs.messages.hello import ANY_CLUSTER, CLIENT, METASERVER
 from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
@@ -22,13 +24,22 @@ R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 
 
-class RpcClient:
-    """Connections to metaservers of ``cluster``, opened on first use and kept."""
+class Way(NamedTuple):
+    """How a command reaches a cluster: its id, and the folder with the identity for its ports.
+    None: the user may have one."""
 
-    def __init__(self, nursery: trio.Nursery, cluster: str) -> None:
+    cluster: str = ANY_CLUSTER
+    identity: Path | None = None
+
+
+class RpcClient:
+    """Connections to metaservers of one cluster, opened on first use and kept."""
+
+    def __init__(self, nursery: trio.Nursery, way: Way) -> None:
         self._nursery = nursery
-        self._hello = Identity(cluster, CLIENT, 0).hello()
-        self._ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        self._hello = Identity(way.cluster, CLIENT, 0).hello()
+        network = client_network(RealNetwork(), way.identity)
+        self._ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), network)
         self._peers: dict[str, Peer] = {}
 
     async def ask(
@@ -68,25 +79,25 @@ class RpcClient:
         return peer
 
 
-def run_with_client(cluster: str, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+def run_with_client(way: Way, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     """Run ``work`` with an RpcClient for a cluster (ANY_CLUSTER: whichever answers); returns its
     result.
 
     TideErrors and KeyboardInterrupt are raised as they are, not in a group.
     """
     try:
-        return trio.run(_run, cluster, work)
+        return trio.run(_run, way, work)
     except BaseExceptionGroup as group:
         if group.subgroup(KeyboardInterrupt):
             raise KeyboardInterrupt from None
         raise
 
 
-async def _run(cluster: str, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+async def _run(way: Way, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     outcome: T | TideError
     async with trio.open_nursery() as nursery:
         try:
-            outcome = await work(RpcClient(nursery, cluster))
+            outcome = await work(RpcClient(nursery, way))
         except TideError as error:
             outcome = error  # raised outside of the nursery, it is not in an exception group
         nursery.cancel_scope.cancel()

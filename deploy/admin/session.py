@@ -8,6 +8,7 @@ import trio
 
 from ...client.servers.leader_link import SessionOwner
 from ...client.servers.metaserver import MetaClient
+from ...fs.access.keyring import client_network
 from ...fs.errors import TideError
 from ...fs.log import set_up
 from ...fs.messages.base import Message, Request
@@ -54,7 +55,12 @@ def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
 async def _in_session(
     target: Target, work: Callable[[Session], Awaitable[T]]
 ) -> T | TideError | Failure:
-    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    ports = Ports(
+        RealClock(),
+        RealRandomness(),
+        RealDisk("/"),
+        client_network(RealNetwork(), target.way.identity),
+    )
     who = SessionOwner(os.uname().nodename, os.getpid(), LEADER_TIMEOUT_MS)
     meta = MetaClient(ports, target.metaserver_addresses(), who)
     outcome: T | TideError | Failure

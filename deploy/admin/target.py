@@ -5,11 +5,11 @@ import re
 from collections.abc import Sequence
 
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.hello import ANY_CLUSTER, METASERVER
+from ...fs.messages.hello import METASERVER
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
 from .group_view import GroupObserver
-from .rpc_client import RpcClient
+from .rpc_client import RpcClient, Way
 from .sources import parse_source
 
 HOST = re.escape(os.uname().nodename)
@@ -33,9 +33,9 @@ class Target:
         return self.cluster
 
     @property
-    def cluster_id(self) -> str:
-        """The cluster id for the RPC handshake."""
-        return ANY_CLUSTER if self.cluster is None else self.cluster.file.cluster
+    def way(self) -> Way:
+        """How a command reaches the cluster."""
+        return Way() if self.cluster is None else way_to(self.cluster)
 
     def metaserver_addresses(self) -> list[str]:
         """The addresses from the command line or from the folder."""
@@ -90,8 +90,12 @@ def with_names(cluster: Cluster, text: str) -> str:
     return text
 
 
+def way_to(cluster: Cluster) -> Way:
+    """How a command reaches a cluster in a folder."""
+    return Way(cluster.file.cluster, cluster.identity)
+
+
 def observer_of(cluster: Cluster, client: RpcClient) -> GroupObserver:
     """An observer of the group of a cluster on this machine."""
-    return GroupObserver(
-        client, [cluster.place(member) for member in cluster.file.of(METASERVER)], []
-    )
+    places = [cluster.place(member) for member in cluster.file.of(METASERVER)]
+    return GroupObserver(client, places, cluster.file.elsewhere)

@@ -7,6 +7,7 @@ import msgspec
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.messages.snapshots import SetTrash
 from ...fs.messages.volumes import (
     CreateVolume,
     ListVolumes,
@@ -69,20 +70,25 @@ async def create(session: Session, name: str, path: str | None, settings: Settin
 
 async def change(session: Session, name: str, settings: Settings) -> VolumeReport:
     """Change the settings of a volume."""
-    volume = await _named(session, name)
+    volume = await named(session, name)
     return await _report(session, await session.ask(SetVolume(volume.root, settings)))
+
+
+async def set_trash(session: Session, name: str, seconds: int) -> None:
+    """Keep for so long what is deleted in a volume."""
+    await session.ask(SetTrash((await named(session, name)).root, seconds))
 
 
 async def mount(session: Session, name: str, path: str | None) -> VolumeReport:
     """Move a volume to another path; None: to no directory."""
-    volume = await _named(session, name)
+    volume = await named(session, name)
     parent, entry = await _free_place(session, path)
     return await _report(session, await session.ask(MountVolume(volume.root, parent, entry)))
 
 
 async def remove(session: Session, name: str, *, force: bool) -> None:
     """Delete a volume."""
-    volume = await _named(session, name)
+    volume = await named(session, name)
     try:
         await session.ask(RemoveVolume(volume.root, force))
     except TideError as error:
@@ -95,7 +101,8 @@ async def remove(session: Session, name: str, *, force: bool) -> None:
         ) from None
 
 
-async def _named(session: Session, name: str) -> Volume:
+async def named(session: Session, name: str) -> Volume:
+    """The volume with this name; Failure when there is none."""
     volumes = (await session.ask(ListVolumes())).volumes
     living = {volume.name: volume for volume in volumes if not volume.removed}
     if name not in living:

@@ -73,7 +73,7 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     target = Target(source)
     now_ns = RealClock().wall_ns()
     report = run_with_client(
-        target.cluster_id, lambda client: fetch_report(target, client, verify=verify, now_ns=now_ns)
+        target.way, lambda client: fetch_report(target, client, verify=verify, now_ns=now_ns)
     )
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))

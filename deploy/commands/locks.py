@@ -68,7 +68,7 @@ def locks(source: str, path: str | None, as_json: bool) -> None:
         return await _find(LeaderClient(target.observer(client)), path)
 
     try:
-        reports = lock_reports(*run_with_client(target.cluster_id, ask))
+        reports = lock_reports(*run_with_client(target.way, ask))
     except TideError as error:
         if error.code in NO_SUCH_PATH:
             raise Failure(Exit.WRONG, str(error)) from None

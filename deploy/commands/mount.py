@@ -24,10 +24,12 @@ from ...client.mount.process import MountRequest, run_mount
 from ...client.mount.remembered import remembered
 from ...client.mount.status_file import runtime_folder
 from ...client.options import MountOptions, help_text, parse_options
+from ...fs.access.keyring import Keyring, own_folder
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
 from ..admin.connection_words import waiting
+from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.sources import HELP, Source, parse_source
@@ -83,28 +85,37 @@ def mount(
             options = options._replace(mode=mode_named(unless_told))
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
+    token, source_text = split_token(source_text)
     source = parse_source(source_text)
+    if token is not None:
+        join(token, source)
+    limits = Keyring(own_folder()).limits(source.addresses)
+    if limits.read_only:
+        options = options._replace(read_only=True)
     if source.folder is not None:
         source = Source(resolved(source.folder), [])
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
-    with _servers_of(source, point) as (addresses, name):
+    with _servers_of(source, point) as (addresses, name, identity):
         if root is None:
-            chosen = choose_volume(addresses, options, point)
+            chosen = choose_volume(addresses, options, point, limits.volume, identity)
         else:
             chosen = VolumeRoot(root, options.mode)
         options = options._replace(mode=chosen.mode)
         if foreground:
             readdress = None if source.folder is None else _readdressed(source.folder)
-            request = MountRequest(addresses, point, name, options, readdress, chosen.root)
+            request = MountRequest(
+                addresses, point, name, options, readdress, chosen.root, identity
+            )
             _serve(request, options, ready_descriptor)
         else:
             how = "--mode" if options.is_mode_asked else "--unless-told"
             asked = [how, chosen.mode.name, "--root", str(chosen.root)]
             asked += [f"-o{word}" for word in words]
             _serve_in_background([name, point, *asked], _log_of(source, point))
-            click.echo(f"mounted {name} on {point} ({chosen.mode.name})")
+            only = ", read-only, as this machine may change nothing" * limits.read_only
+            click.echo(f"mounted {name} on {point} ({chosen.mode.name}{only})")
             if chosen.mode.disconnects:
                 _say_what_waits(point)
             else:
@@ -147,13 +158,14 @@ def _check_not_hidden(source: Source, point: Path) -> None:
 
 
 @contextmanager
-def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str]]:
-    """The addresses of the metaservers and the name of the mount. Keeps a cluster in use."""
+def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Path | None]]:
+    """The addresses of the metaservers, the name of the mount, and the folder of the identity for
+    their ports. Keeps a cluster in use."""
     if source.folder is None:
-        yield source.addresses, ",".join(source.addresses)
+        yield source.addresses, ",".join(source.addresses), None
         return
     with use_cluster(source.folder, Path(point), say) as cluster:
-        yield cluster.metaserver_addresses(), str(cluster.folder)
+        yield cluster.metaserver_addresses(), str(cluster.folder), cluster.identity
 
 
 def _readdressed(folder: Path) -> Readdress:

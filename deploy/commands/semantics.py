@@ -189,7 +189,7 @@ def _check_led(target: Target) -> None:
     async def ask(client: RpcClient) -> None:
         await target.observer(client).wait_leader(STATUS_TIMEOUT_MS)
 
-    run_with_client(target.cluster_id, ask)
+    run_with_client(target.way, ask)
 
 
 def run_all(target: Target, wanted: Wanted, *, kill_leader: bool) -> list[Result]:

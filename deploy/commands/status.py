@@ -25,6 +25,7 @@ from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import count, table
 from ..exits import Exit, failure_of
+from ..local_cluster.cluster import Cluster
 from ..local_cluster.mount_refs import live_refs
 
 
@@ -51,13 +52,14 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))
     else:
-        click.echo("\n".join(_lines(report)))
+        access = "" if target.cluster is None else _access(target.cluster)
+        click.echo("\n".join(_lines(report, access)))
     context.exit(exit_code)
 
 
 def _print_metrics(target: Target) -> Exit:
     """Print the metrics; members that do not answer are in them, too."""
-    members = run_with_client(target.cluster_id, lambda client: metrics.collect(target, client))
+    members = run_with_client(target.way, lambda client: metrics.collect(target, client))
     click.echo(metrics.prometheus_text(members), nl=False)
     answered = any(one.values is not None for one in members)
     return Exit.OK if answered else Exit.UNREACHABLE
@@ -69,7 +71,7 @@ def _look(target: Target) -> tuple[Report, Exit]:
     async def ask(client: RpcClient) -> tuple[Status | TideError, GroupView]:
         return await leader_status(target.observer(client))
 
-    status, view = run_with_client(target.cluster_id, ask)
+    status, view = run_with_client(target.way, ask)
     if isinstance(status, TideError):
         failure = failure_of(status)
         report = report_of(target.name, None, f"no metaserver answers: {failure.message}")
@@ -89,7 +91,19 @@ def _look(target: Target) -> tuple[Report, Exit]:
     return report, exit_code
 
 
-def _lines(report: Report) -> list[str]:
+def _access(cluster: Cluster) -> str:
+    """Who may use its ports; empty: it has none."""
+    if cluster.file.secured:
+        return "machines that were let in: `tidefs access list` shows them"
+    if not any(member.port for member in cluster.file.members):
+        return ""
+    return (
+        "everybody who can reach its ports, which are on this machine only; to close them:"
+        f" `tidefs access enable {cluster.folder}`"
+    )
+
+
+def _lines(report: Report, access: str) -> list[str]:
     """The report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
@@ -106,6 +120,7 @@ def _lines(report: Report) -> list[str]:
             f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",
             f"chunks   {count(report.chunks, 'chunk')}" + (f", {copies}" if report.chunks else ""),
             f"users    {count(report.sessions, 'session')}",
+            *([f"access   {access}"] if access else []),
         ]
     lines += [_mount_line(mount) for mount in report.mounts]
     if report.servers:

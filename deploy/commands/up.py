@@ -8,7 +8,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.rpc_client import run_with_client
-from ..admin.target import observer_of
+from ..admin.target import observer_of, way_to
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
@@ -91,6 +91,8 @@ def _check_same(
     remedies = {
         "--metaservers": f"`tidefs cluster add|remove {cluster.folder}` changes that while the"
         " cluster runs",
+        "--chunkservers": f"`tidefs chunkserver add|remove {cluster.folder}` changes that while the"
+        " cluster runs",
     }
     for option, (wanted, there) in found.items():
         if wanted is not None and wanted != there:
@@ -126,7 +128,7 @@ def _tell(cluster: Cluster, started: Started) -> None:
 def _leader(cluster: Cluster) -> str:
     """The leader, as soon as there is one and the files can be used."""
     leader = run_with_client(
-        cluster.file.cluster, lambda client: observer_of(cluster, client).wait_leader()
+        way_to(cluster), lambda client: observer_of(cluster, client).wait_leader()
     ).leader
     assert leader is not None, "wait_leader returns when there is one"
     assert leader.status is not None

@@ -9,7 +9,7 @@ import click
 from ...client.modes import DEFAULT_MODE, MODES
 from ...fs.errors import TideError
 from ...fs.messages.volumes import Settings
-from ...fs.process.quantities import format_size, parse_size
+from ...fs.process.quantities import format_size, parse_duration, parse_size
 from ..admin import volumes
 from ..admin.session import in_session
 from ..admin.sources import HELP
@@ -42,6 +42,15 @@ def _number(context: click.Context, parameter: click.Parameter, text: str | None
     if not digits.isdecimal() or not int(digits):
         raise click.BadParameter(f"{text!r} is not a number above 0, nor {NONE}")
     return int(digits)
+
+
+def _time(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    if text is None or text == NONE:
+        return None if text is None else 0
+    try:
+        return parse_duration(text)
+    except TideError as error:
+        raise click.BadParameter(f"{error.detail}, or {NONE}") from None
 
 
 _source = click.argument("source", metavar="SOURCE")
@@ -135,15 +144,30 @@ def list_(source: str, as_json: bool) -> None:
         click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
 
 
-@volume.command("set", short_help="Change the mode, copies or quota of a volume")
+@volume.command("set", short_help="Change the mode, copies, quota or trash of a volume")
 @_source
 @_name
 @_settings
-def set_(source: str, name: str, **chosen: Any) -> None:
+@click.option(
+    "--trash",
+    "trash_ms",
+    metavar="TIME",
+    callback=_time,
+    help=f"How long deleted files can be found in .trash, such as 7d (default: 1d), or {NONE}.",
+)
+def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     """Change the settings of a volume. Copies are added and removed in the background."""
-    if all(value is None for value in chosen.values()):
-        raise Failure(Exit.USAGE, "nothing to change: give --mode, --copies, --quota or --files")
-    _change(source, name, _chosen(**chosen))
+    if trash_ms is not None:
+        target, seconds = Target(source), trash_ms // 1000
+        in_session(target, lambda session: volumes.set_trash(session, name, seconds))
+        how = f"for {seconds / 3_600:,.3g} hours" if seconds else "no more"
+        click.echo(f"volume {name} keeps deleted files {how}")
+    if any(value is not None for value in chosen.values()):
+        _change(source, name, _chosen(**chosen))
+    elif trash_ms is None:
+        raise Failure(
+            Exit.USAGE, "nothing to change: give --mode, --copies, --quota, --files or --trash"
+        )
 
 
 @volume.command("quota", short_help="Change the quota of a volume")

@@ -13,11 +13,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ...client.mount.status_file import runtime_folder
+from ...fs.access.keyring import IDENTITY
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.places import ServerPlace
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
-from . import data_folders
+from . import access, data_folders
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
 from .folder import Say, find_cluster, os_failures, write_safely
 from .processes import (
@@ -66,14 +67,14 @@ class Cluster:
         """The addresses of a member, the fastest first."""
         found = [f"unix:{self.socket_folder() / (member.name + '.sock')}"]
         if member.port:
-            found.append(f"tcp:{LOOPBACK}:{member.port}")
+            found.append(f"tcp:{self.file.address or LOOPBACK}:{member.port}")
         return found
 
     def metaserver_addresses(self) -> list[str]:
-        """The addresses of all metaservers."""
-        return [
-            address for member in self.file.of(METASERVER) for address in self.addresses(member)
-        ]
+        """The addresses of all metaservers that are known here, those on this machine first."""
+        members = self.file.of(METASERVER)
+        here = [address for member in members for address in self.addresses(member)]
+        return here + self.file.elsewhere
 
     def place(self, member: Member) -> ServerPlace:
         """The id, host and addresses of a member, as other servers need them."""
@@ -117,11 +118,15 @@ class Cluster:
         self._check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
         self._make_socket_folder()
+        if self.file.secured:
+            access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
         starting: list[Spawned] = []
         for member in missing:
             own_folder = self.member_folder(member)
             with os_failures(own_folder):
                 own_folder.mkdir(mode=0o700, exist_ok=True)
+            if self.file.secured:
+                access.identify(self.folder, self.file.cluster, member)
             write_safely(own_folder / "config.toml", self._config(member))
             starting.append(spawn_server(member.role, member.name, own_folder))
         failures |= wait_ready(starting, say)
@@ -196,6 +201,11 @@ class Cluster:
         with os_failures(self.folder):
             return Path(os.readlink(run)) if run.is_symlink() else run
 
+    @property
+    def identity(self) -> Path:
+        """The folder with the identity of who may use the sockets: for servers elsewhere."""
+        return self.socket_folder() / IDENTITY
+
     def _make_socket_folder(self) -> None:
         """Make ``run``. If its path is too long for a socket, it is a link to a shorter one."""
         run = self.folder / "run"
@@ -232,7 +242,7 @@ class Cluster:
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                probe.bind((LOOPBACK, member.port))
+                probe.bind((self.file.address or LOOPBACK, member.port))
             except OSError as error:
                 return Failure(
                     Exit.BUSY,
@@ -253,12 +263,17 @@ class Cluster:
             "log_level": self.file.log_level,
             "ready_file": str(own_folder / "ready"),
         }
+        if self.file.secured:
+            values["identity"] = str(own_folder / IDENTITY)
+            values["access"] = str(self.folder / access.ACCESS)
         if member.role == METASERVER:
             values["replicas"] = self.file.replicas
             values["root_uid"], values["root_gid"] = os.geteuid(), os.getegid()
             values |= self.file.metaserver
         else:
             values["metaservers"] = self.metaserver_addresses()
+            if member.labels:
+                values["labels"] = member.labels
             values |= self.file.chunkserver
         lines = ["# Written at each start from ../cluster.toml: change that file instead."]
         lines += toml_lines(values)

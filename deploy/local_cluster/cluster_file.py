@@ -13,6 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ...fs.errors import TideError
+from ...fs.labels import check_labels
 from ...fs.limits import MEMBERS_MAX, REPLICAS_MAX
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
@@ -20,8 +22,10 @@ from ...fs.process.identity import toml_value
 from ..exits import Exit, Failure
 from .folder import CLUSTER_FILE, os_failures, write_safely
 
-FORMAT_VERSION = 2
-"""Version 1 had only one metaserver."""
+FORMAT_VERSION = 4
+"""Version 1 had only one metaserver, version 2 let everybody in, and version 3 had the whole
+cluster in one folder, and no labels. The oldest one that says all is written, so earlier releases
+can open it."""
 CHUNKSERVERS_MAX = 64
 
 GIVEN = frozenset(
@@ -33,7 +37,8 @@ _randomness = RealRandomness()
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One server. ``port`` on 127.0.0.1 is chosen once; 0: it has only a Unix socket."""
+    """One server. ``port`` on 127.0.0.1 is chosen once; 0: it has only a Unix socket. ``labels``:
+    of a chunkserver (`fs/labels.py`)."""
 
     role: str
     name: str
@@ -41,6 +46,7 @@ class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     port: int
     joining: bool = False
     replaces: list[int] = []
+    labels: list[str] = []
 
 
 class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,6 +61,19 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Additional configuration of each metaserver, such as ``election_timeout``."""
     chunkserver: dict[str, str | int] = {}
     """Additional configuration of each chunkserver."""
+    secured: bool = False
+    """Only machines with access can use its ports: see `access.py`."""
+    address: str = ""
+    """The address of this machine for others; empty: only processes of this one use the ports."""
+    elsewhere: list[str] = []
+    """Addresses of metaservers on another machine, whose cluster this one has joined."""
+
+    def with_version(self) -> "ClusterFile":
+        """A copy with the version of the format that it needs."""
+        version = 3 if self.secured else 2
+        if self.elsewhere or any(member.labels for member in self.members):
+            version = 4
+        return msgspec.structs.replace(self, version=version)
 
     def of(self, role: str) -> list[Member]:
         """All members with this role."""
@@ -71,7 +90,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def with_members(self, members: Sequence[Member]) -> "ClusterFile":
         """A copy with other members, sorted: metaservers first, then by name."""
         ordered = sorted(members, key=lambda one: (one.role != METASERVER, len(one.name), one.name))
-        return msgspec.structs.replace(self, version=FORMAT_VERSION, members=ordered)
+        return msgspec.structs.replace(self, members=ordered)
 
 
 class Shape(NamedTuple):
@@ -140,6 +159,30 @@ def compose(shape: Shape, free_ports: Callable[[int], list[int]]) -> ClusterFile
         cluster=_randomness.bytes(8).hex(),
         replicas=shape.replicas,
         members=members,
+    ).with_version()
+
+
+def compose_joined(
+    cluster: str,
+    servers: Sequence[tuple[str, int]],
+    ports: Sequence[int],
+    address: str,
+    elsewhere: list[str],
+) -> ClusterFile:
+    """The file for servers of another machine's cluster: one of each role."""
+    names = {METASERVER: "meta-1", CHUNKSERVER: "chunk-1"}
+    members = [
+        Member(role=role, name=names[role], server=server, port=port)
+        for (role, server), port in zip(servers, ports, strict=True)
+    ]
+    return ClusterFile(
+        version=FORMAT_VERSION,
+        cluster=cluster,
+        replicas=1,
+        members=members,
+        secured=True,
+        address=address,
+        elsewhere=elsewhere,
     )
 
 
@@ -151,7 +194,11 @@ def new_server_id() -> int:
 def write(folder: Path, cluster: ClusterFile) -> None:
     """Write the file durably. A crash leaves the old file or the new one."""
     lines = ["# A TideFS cluster on this machine: see `tidefs up --help`."]
-    values: dict[str, Any] = msgspec.to_builtins(cluster)
+    values: dict[str, Any] = msgspec.to_builtins(cluster.with_version())
+    if not cluster.secured:
+        del values["secured"], values["address"]
+    if not cluster.elsewhere:
+        del values["elsewhere"]
     tables = values.pop("members")
     more = {role: values.pop(role) for role in (METASERVER, CHUNKSERVER)}
     lines += toml_lines(values)
@@ -204,6 +251,8 @@ def _check(cluster: ClusterFile) -> None:
     for role, settings in ((METASERVER, cluster.metaserver), (CHUNKSERVER, cluster.chunkserver)):
         if wrong := GIVEN & set(settings):
             raise ValueError(f"{role} may not have {min(wrong)}: it follows from the members")
+    if cluster.elsewhere:
+        return
     if not cluster.of(METASERVER):
         raise ValueError("there is no metaserver among the members")
     if not 1 <= cluster.replicas <= roles.count(CHUNKSERVER):
@@ -217,6 +266,12 @@ def _check_member(member: Member) -> None:
         raise ValueError(f"{member.port} is not a port")
     if not 0 < member.server < 1 << 63:
         raise ValueError(f"{member.server} is not the id of a server")
+    if member.labels and member.role != CHUNKSERVER:
+        raise ValueError(f"{member.name} has labels, and is no chunkserver")
+    try:
+        check_labels(member.labels)
+    except TideError as error:
+        raise ValueError(f"{member.name}: {error.detail}") from None
 
 
 def toml_lines(values: dict[str, Any]) -> list[str]:

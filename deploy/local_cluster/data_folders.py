@@ -49,6 +49,15 @@ async def _format(cluster: str, new_folders: dict[int, Path], founders: list[Ser
         await format_folder(RealDisk(data), identity, data, founders or None)
 
 
+def format_joining(folder: Path, cluster: str, members: Sequence[Member]) -> None:
+    """Format the data folders of metaservers that are to join another machine's group."""
+    with os_failures(folder):
+        places = {member.server: folder / member.name for member in members}
+        for place in places.values():
+            (place / DATA).mkdir(mode=0o700, parents=True)
+        trio.run(_format, cluster, places, [])
+
+
 def move_into_place(folder: Path, members: Sequence[Member]) -> None:
     """Rename the new folders of members to the names of the members."""
     with os_failures(folder):

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from ...client.mount.status_file import began
-from .cluster import Cluster, make_folder, open_or_create
+from .cluster import Cluster, make_folder, open_cluster, open_or_create
 from .cluster_file import EMBEDDED
 from .folder import Say, locked, os_failures, write_safely
 
@@ -65,6 +65,20 @@ def stop_if_unused(cluster: Cluster, say: Say) -> None:
     """Stop the cluster if nobody uses it and `tidefs up` did not start it. It must be locked."""
     if not keeps_running(cluster.folder) and not live_refs(cluster.folder):
         cluster.stop(say)
+
+
+@contextmanager
+def started(folder: Path, say: Say) -> Iterator[None]:
+    """The servers of an existing cluster run, for a command that asks them."""
+    with locked(folder, say):
+        cluster = open_cluster(folder)
+        if not cluster.running():
+            cluster.start(say)
+    try:
+        yield
+    finally:
+        with locked(folder, say):
+            stop_if_unused(open_cluster(folder), say)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from ...fs.errors import TideError
 from ...fs.ports.clock import Clock
 from ..admin.group_view import GroupObserver
 from ..admin.rpc_client import RpcClient, run_with_client
-from ..admin.target import observer_of
+from ..admin.target import observer_of, way_to
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.folder import Say, locked
@@ -80,7 +80,7 @@ class LeaderKills:
             assert leader is not None
             return leader.server
 
-        server = run_with_client(self._cluster.file.cluster, ask)
+        server = run_with_client(way_to(self._cluster), ask)
         for member in self._cluster.file.members:
             if member.server == server:
                 pid = pid_of_server(member.role, self._cluster.member_folder(member))

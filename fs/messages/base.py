@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from functools import cache
 from typing import Any, ClassVar, ForwardRef, Generic, TypeVar, dataclass_transform, get_args
 
 import msgspec
@@ -43,11 +44,19 @@ def as_sent(message: Message) -> tuple[object, ...]:
     """The fields to send: the last ones are omitted as long as they have their defaults."""
     fields = msgspec.structs.astuple(message)
     end = len(fields)
-    for default in reversed(type(message).__struct_defaults__):
+    for default in _defaults(type(message)):
         if fields[end - 1] != default:
             break
         end -= 1
     return fields[:end]
+
+
+@cache
+def _defaults(kind: type[Message]) -> tuple[object, ...]:
+    """The defaults of the last fields, from the last one on. Those of lists are made anew for each
+    message."""
+    found = reversed(kind.__struct_defaults__)
+    return tuple(one.factory() if hasattr(one, "factory") else one for one in found)
 
 
 R = TypeVar("R", bound=Message)

@@ -6,6 +6,8 @@ writes the bytes itself, and so on. The acknowledgements return the same way. A 
 write only at its own version, and only with the serial number that follows its last one. The data
 flow is that of GFS, section 3.2. A small write that is to be synced has a chain of its own to each
 replica, and the serial numbers keep the order there, too.
+
+``capability`` in a request of a client: the one that came with the layout (NO_CAPABILITY).
 """
 
 from .base import Done, Message, Request, method
@@ -35,6 +37,7 @@ class ReadChunk(Request[ChunkData]):
     version: int
     offset: int
     length: int
+    capability: bytes = b""
 
 
 class Written(Message):
@@ -68,6 +71,7 @@ class WriteChunk(Request[Written]):
     fence: int = 0
     sync: bool = False
     also: tuple[tuple[int, int], ...] = ()
+    capability: bytes = b""
 
 
 @method(0x0203)
@@ -82,6 +86,7 @@ class SyncChunk(Request[Done]):
     handle: int
     version: int
     since: int = 0
+    capability: bytes = b""
 
 
 class Cloned(Message):
@@ -108,6 +113,48 @@ class CloneChunk(Request[Cloned]):
     source_version: int
     length: int
     sources: list[ServerPlace]
+    capability: bytes = b""
+    source_capability: bytes = b""
+
+
+class ChunkFile(Message):
+    """Payload: the checksums of the blocks, 8 bytes each in the byte order of the machine; 0: it is
+    a hole (`fs/chunk_blocks.py`). The bytes of the chunk begin at ``start`` in the file."""
+
+    path: str
+    start: int
+    length: int
+
+
+@method(0x0205)
+class LocateChunk(Request[ChunkFile]):
+    """Ask a chunkserver on this machine where the file of a chunk is, to read it without the
+    server, as HDFS's short-circuit local reads do.
+
+    The answer holds until somebody writes to the chunk. Blocks with bytes that are only in the
+    journal at the moment do not match their checksums: they are read from the server.
+    """
+
+    handle: int
+    version: int
+    capability: bytes = b""
+
+
+class BlockSums(Message):
+    """Payload: the checksums of the blocks, as for ChunkFile. ``lost``: as in ChunkData."""
+
+    length: int
+    lost: int
+
+
+@method(0x0206)
+class GetBlockSums(Request[BlockSums]):
+    """A chunkserver that has fetched a chunk while it was written (FetchAhead) asks what has
+    changed since. Nobody may write it at ``version``. NO_CHUNK; STALE_VERSION when this replica has
+    another version."""
+
+    handle: int
+    version: int
 
 
 # --- metaserver to chunkserver -----------------------------------------------------------------
@@ -144,6 +191,16 @@ class CopyChunk(Request[Done]):
     sources: list[ServerPlace]
 
 
+@method(0x0226)
+class FetchAhead(Request[Done]):
+    """Fetch a chunk from one of the sources, no faster than ``bytes_per_s``, while it may be
+    written. A CopyChunk that follows soon fetches only what has changed since."""
+
+    handle: int
+    sources: list[ServerPlace]
+    bytes_per_s: int
+
+
 class ChunkDigest(Message):
     """Equal for equal bytes; almost never equal for different ones."""
 
@@ -159,24 +216,79 @@ class DigestChunk(Request[ChunkDigest]):
     version: int
 
 
+class Keys(Message):
+    """The keys of valid capabilities, the newest first. ``servers``: the ids of servers on other
+    machines."""
+
+    keys: list[bytes]
+    servers: list[int]
+
+
+@method(0x0224)
+class SetKeys(Request[Done]):
+    """From now on only these count."""
+
+    keys: Keys
+
+
+class ChunksRead(Message):
+    """What was read: ``chunks`` of them, the last one ``after``, and so many bytes of the
+    ``stored_bytes`` of this server.
+
+    ``damaged``: (handle, version, offset) of each block that does not match its checksum; the
+    offset of a damaged header is negative. ``unread``: (handle, reason) of chunks that could not be
+    read. ``is_over``: there are no chunks behind these.
+    """
+
+    after: int
+    chunks: int
+    read_bytes: int
+    stored_bytes: int
+    damaged: list[tuple[int, int, int]]
+    unread: list[tuple[int, str]]
+    is_over: bool
+
+
+@method(0x0225)
+class ReadAll(Request[ChunksRead]):
+    """Read chunks with handles above ``after``, in order, and check every byte; for about a second.
+    Damage is reported as always. ``only``: none but these, if there are any."""
+
+    after: int
+    only: tuple[int, ...] = ()
+
+
 # --- chunkserver to metaserver -----------------------------------------------------------------
 
 
+@method(0x0230)
+class SetWriteFloor(Request[Done]):
+    """Take no more writes to chunks at this version or an older one: see
+    `chunkserver/write_floor.py`."""
+
+    version: int
+
+
 class Registered(Message):
-    """The leader of ``term`` has registered this chunkserver, and may send requests to it."""
+    """The leader of ``term`` has registered this chunkserver, and may send requests to it.
+    ``floor``: see SetWriteFloor."""
 
     heartbeat_ms: int
     term: int
+    keys: Keys | None = None
+    floor: int = 0
 
 
 @method(0x0240)
 class Register(Request[Registered]):
-    """A chunkserver has started. ReportChunks about its chunks follow."""
+    """A chunkserver has started. ReportChunks about its chunks follow. ``labels``: see
+    `fs/labels.py`."""
 
     place: ServerPlace
     pid: int
     total_bytes: int
     free_bytes: int
+    labels: tuple[str, ...] = ()
 
 
 class ChunkReport(Message):
@@ -205,8 +317,10 @@ class Heartbeat(Request[Done]):
 
 @method(0x0243)
 class ReportBad(Request[Done]):
-    """The block at ``offset`` of this replica is damaged. A read or the scrub found it."""
+    """The block at ``offset`` of this replica is damaged, and those that begin at ``others``. A
+    read or the scrub found them. All are in one message, as the replica is replaced soon."""
 
     handle: int
     version: int
     offset: int
+    others: tuple[int, ...] = ()

@@ -91,10 +91,15 @@ class Content(Message):
 
 
 class Layout(Message):
-    """The existing chunks of a file in the requested range. Missing ones are holes."""
+    """The existing chunks of a file in the requested range. Missing ones are holes.
+
+    ``capabilities``: what lets the client use each of them (`fs/access/capabilities.py`). There are
+    none if everybody may.
+    """
 
     attributes: Attributes
     chunks: list[ChunkPlace]
+    capabilities: list[bytes] = msgspec.field(default_factory=list)
 
 
 class Extents(Message):
@@ -219,11 +224,16 @@ class ReadLink(Request[Target]):
 
 @method(0x0104)
 class ReadDirectory(Request[Listing]):
-    """At most ``count_max`` entries behind ``cookie`` (0: from the start), without . and .."""
+    """At most ``count_max`` entries behind ``cookie`` (0: from the start), without . and ..
+
+    ``unhindered``: WOULD_BLOCK if another session holds one of them exclusively. Its changes, which
+    the asker may not need, are then left where they are.
+    """
 
     inode: int
     cookie: int
     count_max: int
+    unhindered: bool = False
 
 
 @method(0x0105)
@@ -299,11 +309,15 @@ class ReportFailure(Request[Done]):
 
     Without servers, the session gives back a chunk that it reserved and did not commit. Its bytes
     are garbage, and another chunk is reserved when one is needed.
+
+    ``capability``: the one to write the chunk. NO_CAPABILITY when a machine with limited access
+    does not have it.
     """
 
     handle: int
     version: int
     servers: list[int]
+    capability: bytes = b""
 
 
 @method(0x010D)

@@ -35,9 +35,12 @@ class FindNames(Request[FoundNames]):
 
     Names are in the order of their directory's number, then of their bytes. An empty name is before
     all others in the directory. A directory has one name, in its parent.
+
+    ``snapshot``: the number of the snapshot in which to look (`fs/snapshot_inodes.py`).
     """
 
     inodes: list[int]
     directory: int
     name: bytes
     count_max: int
+    snapshot: int = 0

@@ -85,8 +85,9 @@ class Pace:
     time of the next one is taken without that wait.
     """
 
-    def __init__(self) -> None:
-        self._were_fast: deque[bool] = deque(maxlen=CALLS_REMEMBERED)
+    def __init__(self, *, is_fast: bool = False) -> None:
+        """``is_fast``: so it is taken to be until it is known."""
+        self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_REMEMBERED)
         self._doubtful = False
 
     def inline(self, size_bytes: int) -> bool:
@@ -115,7 +116,7 @@ class Device:
 
     def __init__(self) -> None:
         self.syncs = Pace()
-        self.reads = Pace()
+        self.reads = Pace(is_fast=True)  # who only reads what is at hand would never find out
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
 
 

@@ -6,13 +6,31 @@ does.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from ..codec import Buffer
 
 
+class Speaker(NamedTuple):
+    """Who the other side has proved to be: a process with this ``role`` in ``cluster``. ``number``:
+    the id of a server, or of what allows a client in. ``machine``: for a server on a machine that
+    was let in, the number of its access; 0: it is on the machine that has the authority."""
+
+    cluster: str
+    role: str
+    number: int
+    machine: int = 0
+
+
+STRANGER = Speaker("", "", 0)
+"""The other side has proved nothing, though others do so on such connections."""
+
+
 class Stream(Protocol):
     """One connection."""
+
+    speaker: Speaker | None
+    """None: on such connections nobody has to prove anything."""
 
     def receive_nowait(self, buffer: memoryview) -> int | None:
         """Read into ``buffer``; returns the number of bytes. 0: end of the stream. None: nothing

@@ -15,6 +15,7 @@ from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
 from ..log import Once
+from .network import Speaker
 
 BUFFERS_MAX = 1024
 """IOV_MAX: the most buffers that one sendmsg(2) takes."""
@@ -74,6 +75,8 @@ def parse_address(text: str) -> Address:
 
 class RealStream:
     """One connected socket."""
+
+    speaker: Speaker | None = None
 
     def __init__(self, connected: socket.socket, remote: str) -> None:
         self._socket = connected
@@ -185,12 +188,13 @@ class RealListener:
     def close(self) -> None:
         if self._sockets[0].fileno() < 0:
             return
+        if self._path:
+            # First, while it is certainly ours: nobody replaces a socket that is listened on.
+            with contextlib.suppress(OSError):
+                os.unlink(self._path)
         for listening in self._sockets:
             trio.lowlevel.notify_closing(listening)
             listening.close()
-        if self._path:
-            with contextlib.suppress(OSError):
-                os.unlink(self._path)
 
 
 class RealNetwork:

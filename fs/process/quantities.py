@@ -21,7 +21,14 @@ SIZE_UNITS = {
     "g": GIB,
     "t": TIB,
 }
-DURATION_UNITS_MS = {"ms": 1, "s": 1_000, "min": 60_000, "m": 60_000, "h": 3_600_000}
+DURATION_UNITS_MS = {
+    "ms": 1,
+    "s": 1_000,
+    "min": 60_000,
+    "m": 60_000,
+    "h": 3_600_000,
+    "d": 86_400_000,
+}
 
 _QUANTITY = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*", re.ASCII | re.IGNORECASE)
 
@@ -32,8 +39,9 @@ def parse_size(text: str) -> int:
 
 
 def parse_duration(text: str) -> int:
-    """Parse milliseconds: ``250ms``, ``5s``, ``1.5 min``, ``2h``. The unit is required."""
-    return _parse(text, DURATION_UNITS_MS, "a duration, such as 250ms, 5s, 1.5min or 2h")
+    """Parse milliseconds: ``250ms``, ``5s``, ``1.5 min``, ``2h``, ``7d``. The unit is
+    required."""
+    return _parse(text, DURATION_UNITS_MS, "a duration, such as 250ms, 5s, 1.5min, 2h or 7d")
 
 
 def format_size(size_bytes: int) -> str:

@@ -42,7 +42,7 @@ from ..limits import (
 from ..messages.base import METHODS, Message, Notice, Request, as_known, as_sent, reply_type
 from ..messages.hello import Hello, Welcome
 from .frames import EMPTY, Frame, encode
-from .handshake import Identity, check_welcome, describe, welcome
+from .handshake import Identity, check_welcome, describe, shown, welcome
 
 MS = 1_000_000
 SEEN_WINDOW = (1 << 4 * CREDITS_PER_CONNECTION) - 1
@@ -54,6 +54,9 @@ NO_NUMBER = 0
 
 DEADLINES_KEPT = 256
 """How many entries of the heap may belong to answered calls before they are removed."""
+
+DETAIL_MAX = 4_096
+"""The longest detail of an error that is sent, and believed: it may be logged."""
 
 Sink = Callable[[Any, memoryview], None]
 """Gets the outcome of one call, the reply or a TideError, and the payload. Never raises."""
@@ -270,7 +273,7 @@ class Connection:
             self._send_error(number, error)
 
     def _send_error(self, number: int, error: TideError) -> None:
-        self._put(encode((ERROR, number, error.code, error.detail[:4096], error.delay_ms)))
+        self._put(encode((ERROR, number, error.code, error.detail[:DETAIL_MAX], error.delay_ms)))
 
     # --- time --------------------------------------------------------------------------------
 
@@ -335,11 +338,11 @@ class Connection:
                 return None
             if what == REFUSAL:
                 _, code, detail = header
-                raise RefusedError(_code(code), str(detail))
+                raise RefusedError(_code(code), _words(detail))
             self._greeted(what, header[1])
         except (TypeError, ValueError, LookupError):
             raise TideError(
-                Code.MALFORMED, f"the header of a frame is invalid: {repr(header)[:200]}"
+                Code.MALFORMED, f"the header of a frame is invalid: {shown(header)}"
             ) from None
         return None
 
@@ -387,7 +390,7 @@ class Connection:
         if self._held:
             self.release_held()
         delay = delay_ms if isinstance(delay_ms, int) and delay_ms >= 0 else 0
-        call.sink(TideError(_code(code), str(detail), delay_ms=delay), EMPTY)
+        call.sink(TideError(_code(code), _words(detail), delay_ms=delay), EMPTY)
 
     def _asked(self, header: list[Any], payload: memoryview) -> Asked | None:
         _, number, method, _, fields, *mutation = header
@@ -398,7 +401,7 @@ class Connection:
             return None
         kind = METHODS.get(method)
         if kind is None or issubclass(kind, Notice):
-            self._send_error(number, TideError(Code.UNKNOWN_METHOD, f"method {method}"))
+            self._send_error(number, TideError(Code.UNKNOWN_METHOD, f"method {shown(method)}"))
             return None
         try:
             request = convert(kind, as_known(kind, fields))
@@ -412,7 +415,7 @@ class Connection:
     def _told(self, method: Any, fields: object, payload: memoryview) -> Asked:
         kind = METHODS.get(method)
         if kind is None or not issubclass(kind, Notice):
-            raise BadNoticeError(Code.UNKNOWN_METHOD, f"method {method} is not a notice")
+            raise BadNoticeError(Code.UNKNOWN_METHOD, f"method {shown(method)} is not a notice")
         try:
             return Asked(NO_NUMBER, convert(kind, as_known(kind, fields)), payload, None)
         except TideError as error:
@@ -435,9 +438,11 @@ class Connection:
             self._seen = (self._seen << 1 | 1) & SEEN_WINDOW
         elif ahead > 0:
             self._seen = (self._seen << min(ahead, SEEN_WINDOW.bit_length()) | 1) & SEEN_WINDOW
+        elif -ahead >= SEEN_WINDOW.bit_length():  # before any shift: it may be any number
+            return False
         else:
             bit = 1 << -ahead
-            if bit > SEEN_WINDOW or self._seen & bit:
+            if self._seen & bit:
                 return False
             self._seen |= bit
             return True
@@ -448,7 +453,7 @@ class Connection:
 
     def refuse(self, error: TideError) -> None:
         """Send the reason why the connection is closed, as the last frame."""
-        self._put(encode((REFUSAL, error.code, error.detail[:4096])))
+        self._put(encode((REFUSAL, error.code, error.detail[:DETAIL_MAX])))
 
     def close(self, reason: str) -> None:
         """Close the connection. All calls fail with DISCONNECTED, and so do later ones."""
@@ -475,6 +480,11 @@ class Connection:
 def _code(number: object) -> Code:
     """The error code that the other side sent; INTERNAL when this version does not know it."""
     try:
-        return Code(number)  # type: ignore[arg-type]
+        return Code(number) if isinstance(number, int) else Code.INTERNAL
     except ValueError:
         return Code.INTERNAL
+
+
+def _words(detail: object) -> str:
+    """The detail of an error that the other side sent."""
+    return detail[:DETAIL_MAX] if isinstance(detail, str) else shown(detail)

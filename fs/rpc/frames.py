@@ -72,6 +72,11 @@ class FrameReader:
         self._body_filled = 0
         self._body_prefix = (0, 0, 0)
 
+    @property
+    def is_in_large_frame(self) -> bool:
+        """Whether a frame has begun that has memory of its own."""
+        return self._body is not None
+
     def buffer(self) -> memoryview:
         """The memory for the next bytes of the stream; never empty."""
         if self._body is not None:

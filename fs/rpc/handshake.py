@@ -4,11 +4,17 @@ The side that connects sends ``Hello``; the other answers with ``Welcome`` or ``
 refusal has the reason and the remedy.
 """
 
+from reprlib import Repr
 from typing import NamedTuple
 
 from ..errors import Code, TideError
 from ..limits import CREDITS_PER_CONNECTION, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
+
+SHOWN_MAX = 200
+_REPR = Repr()
+_REPR.maxstring = _REPR.maxother = SHOWN_MAX
+_REPR.maxlevel = 3
 
 
 class Identity(NamedTuple):
@@ -34,7 +40,7 @@ def welcome(identity: Identity, hello: Hello) -> Welcome:
     """The answer to ``hello``; TideError: it is refused."""
     if hello.role not in ROLES:
         raise TideError(
-            Code.WRONG_ROLE, f"{hello.role!r} is not a role (there are {', '.join(ROLES)})"
+            Code.WRONG_ROLE, f"{shown(hello.role)} is not a role (there are {', '.join(ROLES)})"
         )
     version = min(hello.version_max, PROTOCOL_VERSION_MAX)
     if version < max(hello.version_min, PROTOCOL_VERSION_MIN):
@@ -76,10 +82,16 @@ def describe(speaker: Hello | Welcome, address: str) -> str:
     return f"{speaker.role} {speaker.server:016x} at {address}"
 
 
+def shown(value: object) -> str:
+    """What the other side sent, for a message: like ``repr``, but of a long or deep value only the
+    beginning."""
+    return _REPR.repr(value)[:SHOWN_MAX]
+
+
 def _check_cluster(theirs: str, role: str, ours: str, this: str) -> None:
     if ANY_CLUSTER not in (theirs, ours) and theirs != ours:
         raise TideError(
             Code.WRONG_CLUSTER,
-            f"the {role} belongs to cluster {theirs!r}, {this} to {ours!r}; "
+            f"the {role} belongs to cluster {shown(theirs)}, {this} to {ours!r}; "
             f"check the address and the cluster id in the configuration",
         )

@@ -21,7 +21,7 @@ from ..messages.base import Message, Notice, Request
 from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
-from ..ports.network import Listener, Stream
+from ..ports.network import STRANGER, Listener, Speaker, Stream
 from .connection import MS, Asked, BadNoticeError, Call, Connection, Mutation, RefusedError, State
 from .frames import EMPTY, FrameReader
 from .handshake import Identity
@@ -64,6 +64,7 @@ class Peer:
         self._reason = ""
         self._refused: TideError | None = None
         self._greeting = True
+        self._in_use = False  # the other side has sent something after the handshake
         self._in_pass = False
         self._blocked = False  # the network accepts no more; the sending task waits for it
         self._broken = ""  # the reason why sending failed
@@ -82,6 +83,11 @@ class Peer:
     def name(self) -> str:
         """The name of the other side in messages."""
         return self._connection.name
+
+    @property
+    def speaker(self) -> Speaker | None:
+        """Who the other side has proved to be: see ``Stream``."""
+        return self._stream.speaker
 
     @property
     def closed(self) -> bool:
@@ -232,15 +238,17 @@ class Peer:
     def _drop_notice(self, what: str, error: TideError) -> None:
         speaker = self.remote
         key = f"{speaker.role} {speaker.server} {what} {error.code.name}"
-        self._once.warn(key, "%s: %s is dropped: %s", self.name, what, error)
+        self._warn_once(key, "%s: %s is dropped: %s", self.name, what, error)
 
     # --- sending -----------------------------------------------------------------------------
 
     def _send_soon(self, *, alone: bool) -> None:
         """Send what is in ``out``, with few system calls."""
-        if self._in_pass or self._blocked or not self._connection.out:
-            return  # another task is about to send
-        if alone:
+        if self._in_pass or not self._connection.out:
+            return  # the pass is about to send
+        if self._blocked:
+            self._limit_backlog()  # another task waits until it can send
+        elif alone:
             # nothing else is in progress: to wait for more frames would only cost time
             self._send()
         else:
@@ -261,8 +269,13 @@ class Peer:
         self._blocked = connection.unsent_bytes > 0
         if self._blocked:
             self._send_bell.ring()
-        if connection.unsent_bytes > SEND_BACKLOG_MAX_BYTES:
-            reason = f"the other side does not read: {connection.unsent_bytes} bytes are unsent"
+            self._limit_backlog()
+
+    def _limit_backlog(self) -> None:
+        """Whoever asks and does not read must not fill the memory."""
+        unsent_bytes = self._connection.unsent_bytes
+        if unsent_bytes > SEND_BACKLOG_MAX_BYTES and not self.closed:
+            reason = f"the other side does not read: {unsent_bytes} bytes are unsent"
             log.warning("%s: closing the connection: %s", self.name, reason)
             self.close(reason)
 
@@ -324,7 +337,9 @@ class Peer:
             self.close("an internal error, see the log")
         finally:
             self._in_pass = False
-        if not self._blocked:
+        if self._blocked:
+            self._limit_backlog()
+        else:
             self._send()
 
     def _receive(self) -> bool:
@@ -345,12 +360,17 @@ class Peer:
             except BadNoticeError as error:
                 self._drop_notice("a notice", error)
                 continue
+            if self._greeting and connection.state is State.OPEN:
+                self._open()
+            else:
+                self._in_use = True
             if asked is not None:
                 self._serve(asked)
-            elif self._greeting and connection.state is State.OPEN:
-                self._open()
             if connection.state is State.CLOSED:
                 return False
+        if self._reader.is_in_large_frame and self.speaker is STRANGER:
+            # Its memory would be his for the price of a prefix.
+            raise TideError(Code.MALFORMED, "a large frame of somebody without an identity")
         # A short read has emptied the socket; new data wakes the task again.
         return count == len(buffer)
 
@@ -360,6 +380,8 @@ class Peer:
         if self._on_open is not None:
             try:
                 self._on_open(self)
+            except TideError as error:
+                self._break_off(error)
             except Exception:
                 log.exception("%s: opening", self.name)
                 self.close("an internal error at its opening")
@@ -380,7 +402,8 @@ class Peer:
 
     def _break_off(self, error: TideError) -> None:
         """Close the connection after invalid data, and tell both sides the reason."""
-        self._refused = error
+        # Not the error itself: its traceback would keep what was received, maybe for long.
+        self._refused = TideError(error.code, error.detail)
         if isinstance(error, RefusedError):
             self._say("%s: refused by the other side: %s", error)
         elif not self.closed:
@@ -389,12 +412,18 @@ class Peer:
         self.close(str(error))
 
     def _say(self, message: str, error: TideError) -> None:
-        if self._opened.is_set():
+        if self._in_use and self.speaker is not STRANGER:
             log.warning(message, self.name, error)
         elif self._connection.is_accepted:
-            # A refused process tries again and is refused again: log it once. (``connect`` raises
-            # the error.)
-            self._once.warn(str(error), message, self.name, error)
+            # A refused process tries again and is refused again: log it once. (``connect`` or the
+            # first call raises the error.)
+            self._warn_once(str(error), message, self.name, error)
+
+    def _warn_once(self, thing: str, message: str, *arguments: object) -> None:
+        """A stranger could do something else wrong each time: his machine is warned about once."""
+        if self.speaker is STRANGER:
+            thing = self._stream.remote.rpartition(":")[0]
+        self._once.warn(thing, message, *arguments)
 
     async def _greeted_in_time(self) -> None:
         with trio.move_on_after(HELLO_TIMEOUT_MS / 1000):
@@ -447,6 +476,8 @@ async def connect(
         peer._send()
         nursery.start_soon(peer._live)
         await _opened_or_closed(peer)
+        if peer.speaker not in (None, STRANGER) and peer.speaker.role != peer.remote.role:
+            raise TideError(Code.WRONG_ROLE, f"{address} has the identity of another server")
     except BaseException:
         peer.close("given up")
         raise

@@ -26,6 +26,7 @@ from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
 from ..state.records import ServerRecord
 from .connections import ChunkserverConnections
+from .copy_on_write import WriteCopies
 from .deletion import Deletion
 from .handles import HandleAllocator, VersionCounter
 from .locations import Chunkservers, Damage
@@ -51,21 +52,33 @@ class ChunkManager:
         self._state = state
         self._driver = driver
         self._clock = clock
-        self.servers = Chunkservers(config.chunkserver_dead * 10**6)
+        self.servers = Chunkservers(config.chunkserver_dead * 10**6, config.domain_label)
+        self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
         self.deletion = Deletion(driver, term, self.servers, self.connections)
         self.reservations = Reservations(self.servers.changed.add)
         self.handles = HandleAllocator(self._reserve_handles, HANDLES_PER_RESERVATION // 4)
+        versions = VersionCounter(term)
         self.grants = Grants(
             state,
             driver,
             self.servers,
             self.connections,
             self.reservations,
-            VersionCounter(term),
+            versions,
             randomness,
             config.replicas_min,
         )
+        self.grants.copy_on_write = WriteCopies(
+            state,
+            driver,
+            self.servers,
+            self.connections,
+            self.reservations,
+            self.handles,
+            versions,
+            self.grants,
+        ).make
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False
@@ -102,7 +115,12 @@ class ChunkManager:
         before = self.connections.set(place.server, peer)
         self.grants.forget_server(place.server)
         self.servers.register(
-            place, request.pid, request.total_bytes, request.free_bytes, self._clock.now_ns()
+            place,
+            request.pid,
+            request.total_bytes,
+            request.free_bytes,
+            self._clock.now_ns(),
+            request.labels,
         )
         if before is not None:
             before.close("it registered on another connection")
@@ -110,6 +128,15 @@ class ChunkManager:
         record = ServerRecord(place.server, CHUNKSERVER, place.host, place.addresses)
         if record not in self._state.servers():
             self._admit(AdmitServer(*record))
+
+    def servers_changed(self) -> None:
+        """The state has other chunkservers that are to be emptied, or knows some no more."""
+        self.servers.drain(self._state.draining())
+        admitted = {record.server for record in self._state.servers()}
+        for server in self.servers.all():
+            if not server.connected and server.server not in admitted:
+                self.servers.forget(server.server)
+        self.changed()
 
     def _admit(self, entry: AdmitServer) -> None:
         def done(outcome: Message | TideError, index: int) -> None:

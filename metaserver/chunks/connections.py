@@ -32,6 +32,10 @@ class ChunkserverConnections:
         del self._peers[server]
         return True
 
+    def servers(self) -> list[int]:
+        """All that are up."""
+        return list(self._peers)
+
     def get(self, server: int) -> Peer | None:
         return self._peers.get(server)
 

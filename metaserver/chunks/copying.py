@@ -15,6 +15,9 @@ from .write_grants import candidate_of
 
 COPIES_AT_ONCE = 4
 COPIES_AT_ONCE_PER_SERVER = 2
+RETRY_DAMAGED_MS = 60_000
+"""When to try again to copy a chunk of which no whole copy is up: each time it is read as a
+whole."""
 TRIED_PER_SLICE = 100
 """After so many, other tasks get their turn."""
 
@@ -43,10 +46,16 @@ class Copying:
         self._copying: set[int] = set()
         self._copies_to: dict[int, int] = {}
         """How many copies are on their way to each server."""
-        self._failed: set[int] = set()
+        self._failed: dict[int, int] = {}
+        """Chunks whose copy could not be made, and when to try again."""
         self._situation: object = None
         self._work = trio.Event()
         self._copies: trio.Nursery
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether copies are being made."""
+        return bool(self._copying)
 
     @property
     def is_busy(self) -> bool:
@@ -75,8 +84,10 @@ class Copying:
         if situation != self._situation:
             self._situation = situation
             self.lacking.try_all_again()
-        while self._failed:
-            self.lacking.try_again(self._failed.pop())
+        now_ns = self._clock.now_ns()
+        for handle in [handle for handle, due_ns in self._failed.items() if due_ns <= now_ns]:
+            del self._failed[handle]
+            self.lacking.try_again(handle)
         self._work.set()
 
     async def _begin_copies(self) -> None:
@@ -141,7 +152,10 @@ class Copying:
             if not self._copies_to[order.target]:
                 del self._copies_to[order.target]
         if not is_made:
-            self._failed.add(order.handle)
+            chunk = self._state.chunk(order.handle)
+            is_hopeless = chunk and not self._chunks.servers.whole(order.handle, chunk.version)
+            pause_ns = RETRY_DAMAGED_MS * 10**6 if is_hopeless else 0
+            self._failed[order.handle] = self._clock.now_ns() + pause_ns
         self._work.set()
 
     async def _copy_exclusively(self, order: CopyOrder) -> bool:

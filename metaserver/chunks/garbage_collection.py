@@ -6,10 +6,13 @@ and ``maintenance.py`` has it deleted.
 Pure: it is given what is known, and returns what to delete.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ..state.records import ChunkRecord
+from .domains import Spread, spread_of
 from .locations import Chunkserver, Chunkservers
 
 
@@ -69,7 +72,7 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     """Whether there are enough copies without this one.
 
     Then a copy that is stale, damaged or unclean is deleted; before, re-replication decides about
-    it. Of surplus good copies the one on the fullest server is deleted, one at a time.
+    it. Of surplus good copies one is deleted at a time: ``most_superfluous``.
     """
     good, wanted = view.servers.whole(handle, record.version), view.wanted(record)
     if server not in good:
@@ -78,4 +81,15 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     idle = [holder for holder in good if holder.server not in granted]
     if len(good) <= wanted or server not in idle:
         return False
-    return server is min(idle, key=lambda holder: (holder.free_bytes, holder.server))
+    return server is most_superfluous(good, idle)
+
+
+def most_superfluous(holders: Sequence[Chunkserver], idle: Sequence[Chunkserver]) -> Chunkserver:
+    """Which of the ``idle`` holders should lose its copy: one that is to be emptied; else the one
+    without which the others are farthest apart; else the fullest."""
+
+    def rank(holder: Chunkserver) -> tuple[bool, Spread, float, int]:
+        others = [other.site for other in holders if other is not holder]
+        return holder.draining, spread_of(others), holder.use, -holder.server
+
+    return max(idle, key=rank)

@@ -6,6 +6,7 @@ Whole sets are joined and compared page by page: a million handles take about a 
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 
 _PAGE_BITS = 10
 _IN_PAGE = (1 << _PAGE_BITS) - 1
@@ -78,11 +79,37 @@ class HandleSet:
                 found._count += left.bit_count()
         return found
 
+    def between(self, first: int, last: int) -> "HandleSet":
+        """Its handles from ``first`` to ``last``."""
+        found = HandleSet()
+        pages = range(first >> _PAGE_BITS, (last >> _PAGE_BITS) + 1)
+        # The last handles of all are a long range with few pages.
+        there = self._pages if len(self._pages) < len(pages) else pages
+        for page in there:
+            bits = self._pages.get(page, 0) if page in pages else 0
+            if page == pages[0]:
+                bits &= -1 << (first & _IN_PAGE)
+            if page == pages[-1]:
+                bits &= (2 << (last & _IN_PAGE)) - 1
+            if bits:
+                found._pages[page] = bits
+                found._count += bits.bit_count()
+        return found
+
+    def copy(self) -> "HandleSet":
+        """A set of its own with the same handles."""
+        return self - HandleSet()
+
     def first(self) -> int:
         """Some handle, 0: there is none."""
         for page, bits in self._pages.items():
             return next(_handles_in(page, bits))
         return 0
+
+    def lowest(self, most: int) -> list[int]:
+        """Up to ``most`` handles, in order."""
+        in_order = (_handles_in(page, self._pages[page]) for page in sorted(self._pages))
+        return list(islice(chain.from_iterable(in_order), most))
 
     def take(self, most: int) -> list[int]:
         """Remove up to ``most`` handles; which these are."""

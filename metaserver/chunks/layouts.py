@@ -12,10 +12,13 @@ from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.base import Done
 from ...fs.messages.meta import GetLayout, Layout, ReportFailure
 from ...fs.messages.places import ChunkPlace, ServerPlace
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..state.machine import State
 from ..state.read_requests import Answer
 from ..state.records import FileChunk
+from ..state.snapshot_reads import attributes_of, chunks_of
 from ..state.tables.chunks import NO_CUT
+from .capabilities import Capabilities
 from .chunk_manager import ChunkManager
 from .reservations import Reservation
 from .write_grants import ATTEMPTS, Grant
@@ -34,10 +37,20 @@ class _Draft(NamedTuple):
 class Layouts:
     """Answers about places, from the state and the leader's tables."""
 
-    def __init__(self, state: State, chunks: ChunkManager, frees_space: Callable[[], bool]) -> None:
-        """``frees_space``: whether deleted files are about to give room back."""
+    def __init__(
+        self,
+        state: State,
+        chunks: ChunkManager,
+        capabilities: Capabilities,
+        check_alive: Callable[[int], None],
+        frees_space: Callable[[int], bool],
+    ) -> None:
+        """``check_alive`` raises SESSION_EXPIRED when a session has ended. ``frees_space``: whether
+        the volume of an inode is about to have more room."""
         self._state = state
         self._chunks = chunks
+        self._capabilities = capabilities
+        self._check_alive = check_alive
         self._frees_space = frees_space
 
     def get(self, request: GetLayout, session: int) -> Answer | Awaitable[Answer]:
@@ -48,6 +61,8 @@ class Layouts:
                 f"a layout of {request.count} chunks; it must have 1 to {LAYOUT_CHUNKS_MAX}",
             )
         if request.write:
+            if is_in_snapshot(request.inode):
+                raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
             draft = self._draft_to_write(request, session)
         else:
             draft = self._draft_to_read(request)
@@ -101,9 +116,12 @@ class Layouts:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
         inode = request.inode
         attributes = (
-            replace(PREALLOCATED, inode=inode) if is_preallocated else self._state.attributes(inode)
+            replace(PREALLOCATED, inode=inode)
+            if is_preallocated
+            else attributes_of(self._state, inode)
         )
-        return Answer(Layout(attributes, draft.places))
+        capabilities = self._capabilities.give(draft.places, write=request.write)
+        return Answer(Layout(attributes, draft.places, capabilities))
 
     # --- to read -----------------------------------------------------------------------------
 
@@ -111,8 +129,8 @@ class Layouts:
         """None: a chunkserver that has what is missing may come back in a moment."""
         places: list[ChunkPlace] = []
         unready: list[int] = []
-        size = self._state.attributes(request.inode).size
-        for chunk in self._state.chunks(request.inode, request.first, request.count):
+        size = attributes_of(self._state, request.inode).size
+        for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
             if has_old_bytes or chunk.in_doubt:
                 # Bytes that are to go, or may still change, must not be read: a grant comes first.
@@ -133,6 +151,7 @@ class Layouts:
 
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
         """None: as in ``_draft_to_read``."""
+        self._check_alive(session)  # nobody would free what it reserves after its end
         is_preallocated = self._state.is_preallocated(request.inode)
         there = (
             []
@@ -186,7 +205,7 @@ class Layouts:
         try:
             self._state.check_room(inode)
         except TideError:
-            if not self._frees_space():
+            if not self._frees_space(inode):
                 raise
 
     def _granted(self, reservation: Reservation) -> Grant | None:
@@ -194,6 +213,8 @@ class Layouts:
         grants = self._chunks.grants
         if reservation.servers or reservation.claimed:
             return grants.known(reservation.handle)
+        if grants.is_paused:
+            return None
         up = len(self._chunks.servers.up())
         if not self._chunks.settled and up < grants.wanted(reservation.handle):
             return None
@@ -205,10 +226,12 @@ class Layouts:
 
     # --- failures ----------------------------------------------------------------------------
 
-    def report_failure(self, request: ReportFailure, session: int) -> Answer:
-        """See the request."""
+    def report_failure(self, request: ReportFailure, session: int, *, limited: bool) -> Answer:
+        """See the request. ``limited``: the access of the machine that sends it."""
         handle, servers = request.handle, request.servers
         if servers or not self._chunks.give_back(handle, session):
+            if limited:
+                self._capabilities.check(handle, request.capability)
             self._chunks.grants.failed(handle, request.version, servers)
         return Answer(Done())
 

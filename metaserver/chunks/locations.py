@@ -4,11 +4,13 @@ In memory only: chunkservers report it when they register, and whenever it chang
 2.6.2). Pure: every call is given the time.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from ...fs.labels import value_of
 from ...fs.messages.chunk import ChunkReport
 from ...fs.messages.places import ServerPlace
+from .domains import Site
 from .handle_sets import HandleSet
 from .replica_table import HeldReplicas, Replica, ReplicaTable
 
@@ -27,9 +29,18 @@ class Chunkserver:
 
     def __init__(self, place: ServerPlace, table: ReplicaTable) -> None:
         self.place = place
+        self.labels: Collection[str] = ()
+        self.domain = ""
+        """What it may fail together with; empty: that is not known."""
+        self.draining = False
+        """Whether all its replicas are to be moved to others."""
+        self.forgotten = False
+        """Whether it is gone for good. An answer of it may still come."""
         self.pid = 0
         self.total_bytes = 0
         self.free_bytes = 0
+        self.on_way_bytes = 0
+        """What moves that are not over bring here, less what they take away."""
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
@@ -45,6 +56,16 @@ class Chunkserver:
     @property
     def server(self) -> int:
         return self.place.server
+
+    @property
+    def site(self) -> Site:
+        return Site(self.domain, self.place.host)
+
+    @property
+    def use(self) -> float:
+        """The part of its space that is used when all moves are over."""
+        free_bytes = self.free_bytes - self.on_way_bytes
+        return 1 - free_bytes / self.total_bytes if self.total_bytes else 1.0
 
     @property
     def is_listing(self) -> bool:
@@ -85,10 +106,13 @@ class Chunkserver:
 class Chunkservers:
     """All chunkservers, and for each chunk those that hold it."""
 
-    def __init__(self, dead_ns: int) -> None:
-        """``dead_ns``: a server that is silent for longer is down, connected or not."""
+    def __init__(self, dead_ns: int, domain_label: str = "") -> None:
+        """``dead_ns``: a server that is silent for longer is down, connected or not.
+        ``domain_label``: servers with the same value of it are in one failure domain."""
         self._dead_ns = dead_ns
+        self._domain_label = domain_label
         self._servers: dict[int, Chunkserver] = {}
+        self._draining: frozenset[int] = frozenset()
         self._table = ReplicaTable()
         self.changed = HandleSet()
         """Chunks that may have too few or too many copies since somebody looked at them."""
@@ -96,7 +120,13 @@ class Chunkservers:
     # --- what they report --------------------------------------------------------------------
 
     def register(
-        self, place: ServerPlace, pid: int, total_bytes: int, free_bytes: int, now_ns: int
+        self,
+        place: ServerPlace,
+        pid: int,
+        total_bytes: int,
+        free_bytes: int,
+        now_ns: int,
+        labels: Collection[str] = (),
     ) -> None:
         """It is up, and will report its chunks. Until it has, the old list counts.
 
@@ -106,6 +136,10 @@ class Chunkservers:
         if server is None:
             server = self._servers[place.server] = Chunkserver(place, self._table)
         server.place = place
+        server.labels = labels
+        server.domain = value_of(labels, self._domain_label)
+        server.draining = place.server in self._draining
+        server.forgotten = False
         server.pid = pid
         server.connected = True
         server.damaged.clear()
@@ -198,11 +232,27 @@ class Chunkservers:
             found.damaged[handle] = damage
             self.changed.add(handle)
 
+    def drain(self, servers: Iterable[int]) -> None:
+        """All replicas of these servers, and of no others, are to be moved away."""
+        self._draining = frozenset(servers)
+        for server in self._servers.values():
+            if server.draining != (server.server in self._draining):
+                server.draining = not server.draining
+                self.changed.update(server.replicas.handles)
+
+    def forget(self, server: int) -> None:
+        """It is gone for good, with its replicas."""
+        found = self._servers.get(server)
+        if found is not None:
+            found.forgotten = True
+            self.drops_all(server, list(found.replicas.handles))
+
     # --- what is known -----------------------------------------------------------------------
 
     def all(self) -> list[Chunkserver]:
         """By server id, up or down."""
-        return [self._servers[server] for server in sorted(self._servers)]
+        known = [self._servers[server] for server in sorted(self._servers)]
+        return [server for server in known if not server.forgotten]
 
     def get(self, server: int) -> Chunkserver | None:
         return self._servers.get(server)
@@ -215,9 +265,13 @@ class Chunkservers:
         """Those that are up, by server id."""
         return [server for server in self.all() if server.connected]
 
+    def staying(self) -> list[Chunkserver]:
+        """Those that are up and may get new replicas, by server id."""
+        return [server for server in self.up() if not server.draining]
+
     def listing(self) -> list[Chunkserver]:
         """Those that have not reported all they hold, up or down."""
-        return [server for server in self._servers.values() if server.is_listing]
+        return [server for server in self.all() if server.is_listing]
 
     def have_reported(self, servers: Iterable[int]) -> bool:
         """Whether all of these are up and have reported what they hold."""

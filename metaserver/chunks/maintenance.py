@@ -1,8 +1,9 @@
 """The leader's background work on chunks: which of them it looks at, and when.
 
 ``locations.py`` notes each chunk whose copies change, and only those are looked at. What is missing
-is copied (``copying.py``), what is superfluous is deleted (``collecting.py``). All chunks are
-looked at when a term begins, when a volume wants another number of copies, and once a day.
+is copied (``copying.py``), what is superfluous is deleted (``collecting.py``), and what should be
+elsewhere is moved (``moving.py``). All chunks are looked at when a term begins, when a volume wants
+another number of copies, and once a day.
 """
 
 from collections.abc import Callable
@@ -21,6 +22,7 @@ from .collecting import Collecting
 from .copying import Copying
 from .handle_sets import HandleSet
 from .locations import Chunkserver
+from .moving import Moving
 from .rereplication import need_of
 
 LOOK_EVERY_MS = 10_000
@@ -66,6 +68,14 @@ class Maintenance:
         self._clock = clock
         self._pause_ms = min(LOOK_EVERY_MS, config.garbage_grace)
         self._copying = Copying(state, chunks, clock, randomness, config.repair_after * 10**6)
+        self.moving = Moving(
+            state,
+            driver,
+            chunks,
+            randomness,
+            config.move_rate,
+            lambda: self._copying.is_copying,
+        )
         self._collecting = Collecting(
             state,
             driver,
@@ -89,13 +99,15 @@ class Maintenance:
         await self._chunks.wait_settled()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._copying.run)
+            nursery.start_soon(self.moving.run)
             while True:
                 changed = self._chunks.next_change()
                 await self._look()
                 self._copying.look_again()
+                self.moving.look_again()
                 found_garbage = await self._collecting.collect()
                 await trio.sleep(LOOK_AGAIN_MS / 1000)
-                if not (self._copying.is_busy or found_garbage):
+                if not (self._copying.is_busy or self.moving.is_busy or found_garbage):
                     with trio.move_on_after(self._pause_ms / 1000):
                         await changed.wait()
 
@@ -131,19 +143,22 @@ class Maintenance:
         servers, lacking = self._chunks.servers, self._copying.lacking
         if chunk is None:
             lacking.discard(handle)
+            self.moving.misplaced.discard(handle)
             if servers.holders(handle):
                 self._collecting.suspect(handle)
             return
-        wanted = self._state.copies_in(chunk.volume)
-        if servers.has_all_copies(handle, chunk.version, wanted):
-            lacking.discard(handle)
-            return
-        holders = servers.holders(handle)
-        need = need_of(handle, chunk.version, holders, wanted, _nobody)
+        wanted, holders = self._state.copies_in(chunk.volume), servers.holders(handle)
+        need = None
+        if not servers.has_all_copies(handle, chunk.version, wanted):
+            need = need_of(handle, chunk.version, holders, wanted, _nobody)
         if need is None:
             lacking.discard(handle)
         else:
             lacking.put(need, chunk.inode)
+        if need is None and len(holders) == wanted:
+            self.moving.examine(handle, holders)
+        else:
+            self.moving.misplaced.discard(handle)
         if len(holders) > wanted:
             self._collecting.suspect(handle)
 

@@ -1,4 +1,5 @@
-"""Where a new copy of a chunk goes: at random, weighted by free space, on distinct hosts.
+"""Where a new copy of a chunk goes: at random, weighted by free space, in distinct failure domains
+and on distinct hosts.
 
 At random, so that clients that ask at the same moment do not all fill the emptiest server (GFS
 section 4.2: equal use, few recent creations on each server).
@@ -6,10 +7,11 @@ section 4.2: equal use, few recent creations on each server).
 Which replica takes a write first is part of its grant (``write_grants.py``).
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.limits import CHUNK_BYTES
+from .domains import Site, Spread, spread_of
 
 ROOM_PARTS = 20
 """A disk takes new chunks while one part in so many of it is free, or one chunk."""
@@ -22,6 +24,11 @@ class Candidate(NamedTuple):
     host: str
     total_bytes: int
     free_bytes: int
+    domain: str = ""
+
+    @property
+    def site(self) -> Site:
+        return Site(self.domain, self.host)
 
     @property
     def has_room(self) -> bool:
@@ -33,22 +40,31 @@ def place(
     wanted: int,
     below: Callable[[int], int],
     *,
-    hosts_used: Collection[str] = (),
+    beside: Iterable[Site] = (),
 ) -> list[int]:
-    """Up to ``wanted`` servers with room, drawn by free space, new hosts before used ones.
+    """Up to ``wanted`` servers with room, drawn by free space, apart from each other and from the
+    copies ``beside`` them as far as possible.
 
     ``below(n)`` gives a number from 0 to n - 1. Fewer come back when there are not enough.
     """
     left = sorted(candidate for candidate in candidates if candidate.has_room)
-    used = set(hosts_used)
+    used = list(beside)
     chosen: list[int] = []
     while left and len(chosen) < wanted:
-        fresh = [candidate for candidate in left if candidate.host not in used]
-        drawn = _draw(fresh or left, below)
+        drawn = _draw(_farthest(left, used), below)
         left.remove(drawn)
-        used.add(drawn.host)
+        used.append(drawn.site)
         chosen.append(drawn.server)
     return chosen
+
+
+def _farthest(candidates: Sequence[Candidate], used: Sequence[Site]) -> list[Candidate]:
+    """Those that separate the copies best."""
+    spreads: dict[Site, Spread] = {}
+    for site in {candidate.site for candidate in candidates}:
+        spreads[site] = spread_of([*used, site])
+    best = max(spreads.values())
+    return [candidate for candidate in candidates if spreads[candidate.site] == best]
 
 
 def _draw(candidates: Sequence[Candidate], below: Callable[[int], int]) -> Candidate:

@@ -3,13 +3,22 @@
 Whatever they answer updates the table of locations at once.
 """
 
+import contextlib
 import logging
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion, ServerId, server_name
-from ...fs.messages.chunk import ChunkDigest, CopyChunk, DeleteChunks, DigestChunk, SetVersion
+from ...fs.limits import CHUNK_BYTES
+from ...fs.messages.chunk import (
+    ChunkDigest,
+    CopyChunk,
+    DeleteChunks,
+    DigestChunk,
+    FetchAhead,
+    SetVersion,
+)
 from ..state.tables.chunks import NO_CUT
 from .connections import ChunkserverConnections
 from .locations import Chunkservers, Replica
@@ -122,6 +131,18 @@ class Replicas:
             self._servers.holds(server, handle, Replica(version, clean=True))
             copied.append(server)
         return copied
+
+    async def fetch_ahead(
+        self, handle: int, sources: Sequence[int], target: int, bytes_per_s: int
+    ) -> None:
+        """Have most of a chunk copied while it may be written, so that ``copy`` takes less time. It
+        does not matter if that fails."""
+        found = [self._servers.get(server) for server in sources]
+        places = [server.place for server in found if server is not None]
+        request = FetchAhead(handle, places, bytes_per_s)
+        timeout_ms = COPY_TIMEOUT_MS + 2_000 * CHUNK_BYTES // bytes_per_s
+        with contextlib.suppress(TideError):
+            await self._connections.call(target, request, timeout_ms)
 
     async def make_equal(
         self, handle: int, version: ChunkVersion, newer: ChunkVersion, servers: list[int]

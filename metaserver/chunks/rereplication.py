@@ -13,7 +13,7 @@ from .placement import Candidate, place
 class UnderReplicated(NamedTuple):
     """A chunk with too few copies. Sorts by urgency."""
 
-    copies: int  # that are good and up
+    copies: int  # that are good and up; damaged ones count as one together if there are no others
     handle: int
     missing: int
     useless: tuple[int, ...]  # servers that are up and hold a copy that is of no use
@@ -41,7 +41,8 @@ def need_of(
     ``is_expected_back`` says which servers that are down will soon be up again: no copy is made
     while a restart would do. Nor while one of ``listing``, the servers that have not reported all
     they hold, may turn out to have one. A copy is useless when it is stale, damaged, or was left
-    unclean by a crash of its machine while there are clean ones.
+    unclean by a crash of its machine while there are clean ones. But where all are damaged, one is
+    put together from them, and then replaces the others.
     """
     current = [
         server
@@ -57,8 +58,13 @@ def need_of(
     if missing <= 0:
         return None
     useless = tuple(s.server for s in holders if s.connected and s not in good)
+    damaged = (s for s in holders if s.connected and s.replicas[handle].version >= version)
     return UnderReplicated(
-        len(good), handle, missing, useless, tuple(server.server for server in good + expected)
+        len(good) or any(damaged),
+        handle,
+        missing,
+        useless,
+        tuple(server.server for server in good + expected),
     )
 
 
@@ -76,12 +82,12 @@ def next_copies(
     """
     load = dict(running)
     orders: list[CopyOrder] = []
-    hosts = {candidate.server: candidate.host for candidate in candidates}
+    sites = {candidate.server: candidate.site for candidate in candidates}
     for need in sorted(need for need in needs if need.copies):
         free = [c for c in candidates if load.get(c.server, 0) < parallel_per_server]
         fresh = [c for c in free if c.server not in need.holders + need.useless]
-        used = [hosts[server] for server in need.holders if server in hosts]
-        targets = place(fresh, need.missing, below, hosts_used=used)
+        beside = [sites[server] for server in need.holders if server in sites]
+        targets = place(fresh, need.missing, below, beside=beside)
         again = [c.server for c in free if c.server in need.useless]
         chosen = [(target, False) for target in targets] + [(target, True) for target in again]
         for target, replace in chosen[: need.missing]:

@@ -7,8 +7,8 @@ meanwhile.
 """
 
 import logging
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import NamedTuple
 
 import trio
@@ -76,7 +76,14 @@ class Grants:
         """By server, the chunks whose grant names it."""
         self._failed: dict[int, set[int]] = {}
         """By chunk, the servers that were reported as failed since the last grant."""
+        self._taken: dict[int, int] = {}
+        """By chunk without a grant, the newest version that replicas were asked to take."""
         self._locked: dict[int, trio.Event] = {}
+        self._floor = 0
+        """Grants at this version or an older one are not valid any more."""
+        self._paused: trio.Event | None = None
+        self.copy_on_write: Callable[[int], Awaitable[Grant]]
+        """Makes a copy of a chunk that a snapshot has: see `copy_on_write.py`."""
 
     def wanted(self, handle: int) -> int:
         """How many copies a chunk should have, by its volume."""
@@ -93,7 +100,7 @@ class Grants:
 
     def known(self, handle: int) -> Grant | None:
         """The grant that is valid; None when a new one must be made."""
-        return None if handle in self._locked else self._valid(handle)
+        return None if handle in self._locked or self.is_paused else self._valid(handle)
 
     def is_busy(self, handle: int) -> bool:
         """Whether a grant or a copy of the chunk is being made."""
@@ -101,7 +108,7 @@ class Grants:
 
     def _valid(self, handle: int) -> Grant | None:
         grant = self._grants.get(handle)
-        if grant is None:
+        if grant is None or grant.version <= self._floor:
             return None
         chunk = self._state.chunk(handle)
         if chunk is not None and (
@@ -112,8 +119,10 @@ class Grants:
 
     def failed(self, handle: int, version: int, servers: Iterable[int]) -> None:
         """A write or sync at ``version`` has failed there: the grant ends, unless it is a newer
-        one."""
-        if version >= self._version_of(handle):
+        one. When replicas have taken a newer version, that was the reason, and they are well."""
+        if version <= self._floor:
+            self.forget(handle)  # its servers have only refused it
+        elif version >= self._version_of(handle):
             self._failed.setdefault(handle, set()).update(servers)
             self.forget(handle)
 
@@ -121,6 +130,8 @@ class Grants:
         """The version at which a chunk is written now, as far as is known."""
         if (grant := self._grants.get(handle)) is not None:
             return grant.version
+        if (taken := self._taken.get(handle)) is not None:
+            return taken
         if (reservation := self._reservations.of(handle)) is not None:
             return reservation.version
         chunk = self._state.chunk(handle)
@@ -152,8 +163,14 @@ class Grants:
     def dropped(self, handle: int) -> None:
         """The chunk is gone for good."""
         self.forget(handle)
+        self._taken.pop(handle, None)
         self._failed.pop(handle, None)
         self.replicas.dropped(handle)
+
+    def given(self, handle: int, grant: Grant) -> Grant:
+        """This grant is valid from now on."""
+        self._remember(handle, grant)
+        return grant
 
     def _remember(self, handle: int, grant: Grant) -> None:
         self.forget(handle)
@@ -161,9 +178,29 @@ class Grants:
             return
         if len(self._grants) >= GRANTS_REMEMBERED:
             self.forget(next(iter(self._grants)))
+        self._taken.pop(handle, None)
         self._grants[handle] = grant
         for server in grant.servers:
             self._by_server.setdefault(server, set()).add(handle)
+
+    # --- while a snapshot is made ------------------------------------------------------------
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether no client gets a grant at the moment."""
+        return self._paused is not None
+
+    @contextmanager
+    def paused(self) -> Iterator[ChunkVersion]:
+        """Meanwhile no client gets a grant, and those that clients have end. The answer is a
+        version that all of these are below."""
+        resumed = self._paused = trio.Event()
+        try:
+            yield self._versions.next()
+        finally:
+            self._floor = self._versions.next()
+            self._paused = None
+            resumed.set()
 
     # --- one grant of a chunk at a time ------------------------------------------------------
 
@@ -186,7 +223,11 @@ class Grants:
         UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED when the chunk is gone,
         NO_SPACE when it must be placed anew and no server has room.
         """
+        while self._paused is not None:
+            await self._paused.wait()
         async with self.exclusively(handle):
+            if self._state.is_in_snapshot(handle):
+                return await self.copy_on_write(handle)
             grant = self._valid(handle)
             if grant is not None:
                 return grant
@@ -230,9 +271,9 @@ class Grants:
 
     def _choose(self, handle: int, avoided: set[int]) -> list[int]:
         wanted, minimum = self.wanted(handle), self.minimum(handle)
-        up = self._servers.up()
-        others = [server for server in up if server.server not in avoided]
-        for candidates in (others, up):
+        up, staying = self._servers.up(), self._servers.staying()
+        others = [server for server in staying if server.server not in avoided]
+        for candidates in (others, staying, up):
             chosen = place(
                 [candidate_of(server) for server in candidates], wanted, self._randomness.below
             )
@@ -258,10 +299,10 @@ class Grants:
         reservation = self._reservations.of(handle)
         if chunk is None and reservation is None:
             raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
-        cut = NO_CUT if chunk is None else chunk.cut
+        cut = self._state.cut_of(handle)
         if chunk is not None and self.is_lost(handle) and not await self._is_found(chunk, handle):
             return await self._make_lost(handle, chunk.cut)
-        version = self._versions.next()  # above the one of a search
+        version = self._next_version(handle)  # above the one of a search
         if chunk is not None:
             candidates = [server.server for server in self._servers.good(handle, chunk.version)]
             version_min = chunk.version
@@ -281,8 +322,7 @@ class Grants:
             request = replace(request, version=version)
         request, accepted = await self._leave_unanswered_behind(request, accepted)
         version = ChunkVersion(request.version)
-        if len(accepted) < self.minimum(handle):
-            raise self._too_few(handle, len(accepted))
+        self.check_enough(handle, len(accepted))
         turn = handle % len(accepted)
         grant = Grant(version, tuple(accepted[turn:] + accepted[:turn]))
         if reservation is not None:
@@ -395,14 +435,21 @@ class Grants:
         taken.accepted.sort()
         return taken
 
-    async def fence(self, handle: int, version_min: int) -> tuple[int, list[int]]:
+    def _next_version(self, handle: int) -> ChunkVersion:
+        """The version that replicas are asked to take next."""
+        if len(self._taken) >= GRANTS_REMEMBERED:
+            del self._taken[next(iter(self._taken))]
+        self._taken[handle] = version = self._versions.next()
+        return version
+
+    async def fence(self, handle: int, version_min: int) -> tuple[ChunkVersion, list[int]]:
         """Have all good replicas of a chunk that is locked take a new version.
 
         So old layouts cannot write it any more: a chain acknowledges nothing if one of its servers
         has a newer version. The version need not be logged, and replicas that are down stay good.
         """
         self.forget(handle)
-        version = self._versions.next()
+        version = self._next_version(handle)
         sources = [server.server for server in self._servers.good(handle, version_min)]
         taken = await self.replicas.ask(SetVersion(handle, version_min, version, NO_CUT), sources)
         return version, taken.accepted
@@ -415,9 +462,17 @@ class Grants:
         sources = taken.accepted
         count = self.minimum(request.handle) - len(sources)
         kept = set(candidates) - set(taken.outdated) - set(taken.absent)
-        spare = [server for server in self._servers.up() if server.server not in kept]
-        targets = place([candidate_of(s) for s in spare], count, self._randomness.below)
+        spare = [server for server in self._servers.staying() if server.server not in kept]
+        beside = [server.site for server in self._servers.up() if server.server in sources]
+        targets = place(
+            [candidate_of(server) for server in spare], count, self._randomness.below, beside=beside
+        )
         return await self.replicas.copy(request.handle, request.version, sources, targets)
+
+    def check_enough(self, handle: int, count: int) -> None:
+        """UNAVAILABLE when so many copies are too few to be written."""
+        if count < self.minimum(handle):
+            raise self._too_few(handle, count)
 
     def _too_few(self, handle: int, count: int) -> TideError:
         return TideError(
@@ -429,4 +484,10 @@ class Grants:
 
 def candidate_of(server: Chunkserver) -> Candidate:
     """A chunkserver, for placement."""
-    return Candidate(server.server, server.place.host, server.total_bytes, server.free_bytes)
+    return Candidate(
+        server.server,
+        server.place.host,
+        server.total_bytes,
+        server.free_bytes,
+        server.domain,
+    )

@@ -1,4 +1,8 @@
-"""Makes checkpoints while the server serves, and drops the log that they replace."""
+"""Makes checkpoints while the server serves, and drops the log that they replace.
+
+A copy of the whole state costs in proportion to all that is stored. So the next one is made when
+the log has become as long as a part of it, and until then the changes are added to the last one.
+"""
 
 import logging
 from collections.abc import Callable
@@ -13,6 +17,8 @@ from ..storage.recovery import Recovered
 from .driver import Driver
 
 RETRY_MS = 10_000
+COPY_BYTES_FOR_LOG = 2
+"""The state is copied again when the log behind its copy has a byte for so many of the state."""
 HELD_MAX = 10
 """For a member that is being sent a snapshot the log is kept for at most so many checkpoints."""
 
@@ -43,7 +49,9 @@ class Checkpointer:
         self._server = server
         self._held_from = held_from
         self.checkpoint_index = recovered.checkpoint_index
-        """Of the newest one."""
+        """Up to this entry the newest one has everything."""
+        self._copy_index = recovered.checkpoint_index
+        """The same without the changes that were added to it."""
         self.checkpoint_ns = 0
         """When it was made or installed, wall clock; 0: before this start."""
         self.problem = ""
@@ -74,7 +82,8 @@ class Checkpointer:
         """A checkpoint that the leader has sent is the newest one of this member."""
         if self._driver.installed_count > self._installed_count:
             self._installed_count = self._driver.installed_count
-            self._note_newest(self._driver.state.totals.applied_index)
+            self._copy_index = self._driver.state.totals.applied_index
+            self._note_newest(self._copy_index)
 
     def _note_newest(self, index: int) -> None:
         if index > self.checkpoint_index:
@@ -91,7 +100,7 @@ class Checkpointer:
             self._note_installed()
             try:
                 must_shorten_log = self._is_nearly_full() and await self._make_room()
-                if must_shorten_log or self._is_due():
+                if must_shorten_log or (self._is_due() and not await self._add_changes()):
                     await self.make_checkpoint()
             except TideError as error:
                 if error.code is Code.CORRUPT:
@@ -118,8 +127,26 @@ class Checkpointer:
             self._shorten_log(needed_from)
             return False
         return self._checkpoints.room().spare_bytes < 0 and bool(
-            self._driver.oplog.segments_behind(self.checkpoint_index)
+            self._driver.oplog.bytes_behind(self._copy_index)
         )
+
+    async def _add_changes(self) -> bool:
+        """Add them to the newest checkpoint. False: a new one is to be made."""
+        store, room = self._driver.store, self._checkpoints.room()
+        copy_bytes = store.copy_bytes()
+        is_log_long = (
+            self._driver.oplog.bytes_behind(self._copy_index) * COPY_BYTES_FOR_LOG > copy_bytes
+        )
+        if is_log_long or room.spare_bytes < copy_bytes + room.reserve_bytes:
+            return False
+        store.commit()
+        totals = self._driver.state.totals
+        index, term = totals.applied_index, totals.applied_term
+        if not await self._checkpoints.add_changes(store, index, term):
+            return False
+        self._note_newest(index)
+        log.info("the checkpoint at %d has all changes up to %d", self._copy_index, index)
+        return True
 
     async def make_checkpoint(self) -> None:
         """Make one of now. When this returns it is on stable storage, and the log is cut off behind
@@ -133,6 +160,7 @@ class Checkpointer:
         store.commit()
         index, term = totals.applied_index, totals.applied_term
         needed_index = await self._checkpoints.make(store, index, term)
+        self._copy_index = index
         self._note_newest(index)
         needed_from = self._shorten_log(needed_index + 1)
         log.info("checkpoint at %d; the log is kept from %d on", index, needed_from)

@@ -1,6 +1,8 @@
 """GetStatus and GetSpace: the cluster as its leader knows it, and its problems in words."""
 
+from collections import deque
 from collections.abc import Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from ...fs.ids import ServerId, server_name
@@ -12,12 +14,16 @@ from ...fs.ports.clock import elapsed_ns
 from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
 from ..chunks.placement import ROOM_PARTS
+from . import draining
 from .group_status import GroupView
 from .leader import Leader
 from .member_status import MemberView
 
 _SECOND_NS = 10**9
 QUOTA_NEARLY_USED = 0.95
+INCIDENTS_REMEMBERED = 100_000
+INCIDENTS_TOLD = 20
+"""In the status. One more sentence has the number of the others."""
 REPORTED_FOR_NS = 600 * _SECOND_NS
 """How long damage that was repaired is still reported."""
 
@@ -32,35 +38,47 @@ class Incident(NamedTuple):
 
 
 class IncidentLog:
-    """The last incidents."""
+    """The last incidents, numbered from 1."""
 
     def __init__(self) -> None:
-        self._incidents: list[Incident] = []
+        self.number = 0
+        """That of the last one."""
+        self.reported = 0
+        """The last one that was in the report of a check."""
+        self._incidents: deque[Incident] = deque(maxlen=INCIDENTS_REMEMBERED)
 
     def note(self, incident: Incident) -> None:
+        self.number += 1
         self._incidents.append(incident)
-        del self._incidents[:-1_000]
+
+    def behind(self, number: int, most: int) -> list[Incident]:
+        """Up to ``most`` of those that follow the one with this number."""
+        start = max(0, len(self._incidents) - max(0, self.number - number))
+        return list(islice(self._incidents, start, start + most))
 
     def recent(self, now_ns: int) -> list[Incident]:
         return [i for i in self._incidents if now_ns - i.at_ns < REPORTED_FOR_NS]
 
 
 def space(leader: Leader, inode: int) -> Space:
-    """See ``GetSpace``."""
+    """See ``GetSpace``. What is in the trash counts as free: it goes as soon as room is needed."""
+    trash = leader.state.tables.trash
     volume = leader.state.volume_of(inode)
     copies = max(1, leader.state.copies_in(volume.root))
     servers = leader.chunks.servers.all()
     total_bytes = sum(server.total_bytes for server in servers) // copies
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // copies
-    free_inodes, by_quota = -1, False
+    free_bytes = min(total_bytes, free_bytes + trash.stored_bytes())
+    free_inodes, by_quota, in_trash = -1, False, trash.of(volume.root)
     if volume.bytes_max:
         total_bytes = volume.bytes_max
-        left_bytes = max(0, total_bytes - volume.stored_bytes)
+        left_bytes = max(0, total_bytes - volume.stored_bytes + in_trash.stored_bytes)
         by_quota = left_bytes <= free_bytes
         free_bytes = min(free_bytes, left_bytes)
     if volume.inodes_max:
-        free_inodes = max(0, volume.inodes_max - volume.inodes)
-    return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota)
+        free_inodes = max(0, volume.inodes_max - volume.inodes + in_trash.inodes)
+    used_inodes = volume.inodes - in_trash.inodes
+    return Space(total_bytes, free_bytes, used_inodes, free_inodes, by_quota)
 
 
 def status(leader: Leader, view: MemberView, incidents: IncidentLog) -> Status:
@@ -88,6 +106,7 @@ def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
     """What is worth knowing, and no problem."""
     for volume in leader.state.volumes():
         yield from _quota_notes(volume)
+    yield from draining.notes(leader)
     if note := view.storage_note():
         yield note
 
@@ -201,7 +220,14 @@ def _problems(leader: Leader, view: MemberView, incidents: IncidentLog) -> list[
         problems.append(
             f"{len(leader.chunks.servers.up())} chunkservers are up, {wanted} copies are wanted"
         )
-    problems += [_damage(incident, leader) for incident in incidents.recent(now_ns)]
+    if why := draining.obstacle(leader, []):
+        problems.append(f"chunkservers that are to be emptied cannot be: {why}")
+    # A chunk that cannot be repaired is read again and again, and its damage met each time.
+    by_place = {(one.server, one.handle, one.offset): one for one in incidents.recent(now_ns)}
+    recent = list(by_place.values())
+    problems += [_damage(incident, leader) for incident in recent[:INCIDENTS_TOLD]]
+    if len(recent) > INCIDENTS_TOLD:
+        problems.append(f"{len(recent) - INCIDENTS_TOLD} more bad blocks were found")
     problems += [problem] if (problem := view.storage_problem()) else []
     if leader.driver.space is not None:
         free_bytes, reserve_bytes = leader.driver.space.room()

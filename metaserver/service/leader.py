@@ -10,6 +10,7 @@ import trio
 
 from ...fs.messages import locks
 from ...fs.ports import Ports
+from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
 from ..chunks.maintenance import Maintenance
 from ..config import MetaserverConfig
@@ -20,7 +21,9 @@ from ..sessions.connections import SessionConnections
 from ..sessions.recalls import Recalls, RecallStatistics
 from ..sessions.session_manager import SessionManager
 from ..state.effects import (
+    AccessChanged,
     ChunksDropped,
+    ChunkserversChanged,
     Effect,
     LocksGranted,
     Orphaned,
@@ -29,7 +32,11 @@ from ..state.effects import (
 )
 from ..state.entries import FormatCluster
 from ..state.machine import State
+from .corrections import Corrections
 from .mutations import Mutations
+from .snapshot_schedule import SnapshotKeeper
+from .snapshots import SnapshotMaker
+from .trash_keeper import TrashKeeper
 from .volume_removal import VolumeRemover
 
 log = logging.getLogger(__name__)
@@ -62,6 +69,9 @@ class Leader:
             state, self.sessions.promises, self.sessions.grace_period, self.recalls
         )
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
+        self.capabilities = Capabilities(
+            state, self.chunks.connections, ports.clock, ports.randomness
+        )
         self.maintenance = Maintenance(
             config,
             state,
@@ -72,6 +82,19 @@ class Leader:
             reservations_known=lambda: not self.sessions.grace_period.is_active,
         )
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
+        self.snapshots = SnapshotMaker(state, driver, clock, self.coherence, self.chunks)
+        self.snapshot_keeper = SnapshotKeeper(
+            state, driver, ports.clock, self.coherence, self.snapshots
+        )
+        self.corrections = Corrections(driver, self.coherence)
+        self.trash = TrashKeeper(
+            state,
+            driver,
+            ports.clock,
+            self.chunks,
+            config.trash // 1000,
+            self.sessions.orphans.wake,
+        )
         self.mutations = Mutations(
             state,
             driver,
@@ -80,6 +103,8 @@ class Leader:
             self.chunks,
             self.coherence,
             self.volume_remover,
+            self.snapshot_keeper,
+            self.trash,
         )
 
     async def begin(self) -> None:
@@ -94,8 +119,19 @@ class Leader:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.sessions.run)
             nursery.start_soon(self.chunks.run)
+            nursery.start_soon(self.capabilities.run)
             nursery.start_soon(self.maintenance.run)
             nursery.start_soon(self.volume_remover.run)
+            nursery.start_soon(self.snapshot_keeper.run)
+            nursery.start_soon(self.trash.run)
+
+    def frees_space(self, inode: int) -> bool:
+        """Whether the volume of an inode is about to have more room: files were just deleted, or
+        its trash is emptied."""
+        found = self.state.tables.inodes.get(inode)
+        return self.sessions.orphans.frees_space or (
+            found is not None and self.trash.make_room(found.volume)
+        )
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]
@@ -116,6 +152,10 @@ class Leader:
                 self.sessions.started(effect.session)
             elif isinstance(effect, SessionEnded):
                 self._end_session(effect.session, expired=effect.expired)
+            elif isinstance(effect, AccessChanged):
+                self.capabilities.access_changed()
+            elif isinstance(effect, ChunkserversChanged):
+                self.chunks.servers_changed()
             elif isinstance(effect, LocksGranted):
                 # A client that misses the notice asks.
                 notice = locks.LocksGranted(effect.session, effect.grants)

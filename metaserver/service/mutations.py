@@ -16,6 +16,7 @@ from ...fs.limits import BUSY_DELAY_MS, ENTRY_PAYLOAD_MAX_BYTES, SESSION_SLOTS
 from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, Commit, Create, CreateUnnamed, Entry, Node, Publish
 from ...fs.messages.modlog import MAKING, Reintegrate, Reintegrated
+from ...fs.messages.snapshots import SetSchedule
 from ...fs.messages.volumes import RemoveVolume, SetVolume
 from ...fs.rpc.peer import Mutation
 from ..chunks.chunk_manager import ChunkManager
@@ -26,6 +27,8 @@ from ..sessions.coherence import Coherence, PendingChange
 from ..sessions.orphan_reaper import REAP_PATIENCE_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
+from .snapshot_schedule import SnapshotKeeper
+from .trash_keeper import TrashKeeper
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
@@ -70,6 +73,8 @@ class Mutations:
         chunks: ChunkManager,
         coherence: Coherence,
         volume_remover: VolumeRemover,
+        snapshot_keeper: SnapshotKeeper,
+        trash: TrashKeeper,
     ) -> None:
         self._state = state
         self._driver = driver
@@ -78,6 +83,8 @@ class Mutations:
         self._chunks = chunks
         self._coherence = coherence
         self._volume_remover = volume_remover
+        self._snapshot_keeper = snapshot_keeper
+        self._trash = trash
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -129,10 +136,13 @@ class Mutations:
             raise TideError(
                 Code.MALFORMED, f"{name} with slot {mutation.slot}, sequence {mutation.sequence}"
             )
-        if not self._sessions.leases.is_alive(mutation.session):
-            raise TideError(Code.SESSION_EXPIRED, f"session {mutation.session}")
+        self._check_alive(mutation.session)
         self._sessions.renew(mutation.session)
         return mutation
+
+    def _check_alive(self, session: int) -> None:
+        if not self._sessions.leases.is_alive(session):
+            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _join(
         self, in_flight: _InFlight, mutation: Mutation, request: Change[Any], done: Done
@@ -178,9 +188,11 @@ class Mutations:
     async def _propose_later(
         self, mutation: Mutation, request: Change[Any], payload: Buffer, in_flight: _InFlight
     ) -> None:
-        """Recall promises first. The state may have changed by then, so it is checked again."""
+        """Recall promises first. The state may have changed by then, so it is checked again. So may
+        the session: its client has been told that it is over, and may have done the same anew."""
         try:
             await self._coherence.wait_free(in_flight.pending)
+            self._check_alive(mutation.session)
             self._precheck(mutation, request, payload)
             self._log(mutation, request, payload, in_flight)
         except BaseException as error:
@@ -200,9 +212,18 @@ class Mutations:
         try:
             self._state.precheck(request, payload, mutation.session)
         except TideError as error:
-            if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
+            if error.code is Code.OVER_QUOTA and (
+                self._may_fit_soon(mutation) or self._trash.make_room(self._volume_of(request))
+            ):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
+
+    def _volume_of(self, request: Change[Any]) -> int:
+        """The volume that a change is about, 0: none."""
+        steps = _steps(request)
+        numbers = [getattr(step, "inode", 0) or getattr(step, "parent", 0) for step in steps]
+        found = [self._state.tables.inodes.get(number) for number in numbers if number]
+        return next((inode.volume for inode in found if inode is not None), 0)
 
     def _may_fit_soon(self, mutation: Mutation) -> bool:
         """Whether files that were just deleted are about to give room back, as they do at once on a
@@ -248,6 +269,8 @@ class Mutations:
             self._chunks.changed()  # more copies may be wanted, or fewer
         elif isinstance(request, RemoveVolume):
             self._volume_remover.volume_removed()
+        elif isinstance(request, SetSchedule):
+            self._snapshot_keeper.schedule_changed()
         for step in _steps(request, reply):
             if isinstance(step, Publish):
                 self._chunks.published(step.inode)

@@ -18,17 +18,32 @@ from ...fs.limits import CONFIRMED_MAX, CONTENTS_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
 from ...fs.messages import meta
 from ...fs.messages.base import Done, Message, Request
+from ...fs.messages.check import CheckCopies, Damages, ListDamage, ReadCopies
+from ...fs.messages.chunkservers import (
+    DrainChunkservers,
+    ForgetChunkservers,
+    ListChunkservers,
+)
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.snapshots import CreateSnapshot
+from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
+from ...fs.snapshot_inodes import TRASH_NAME, is_in_snapshot, is_in_trash
+from ..chunks.copy_check import check_copies
 from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered
 from ..state.entries import EndSession, StartSession
-from ..state.read_requests import READS, Answer, content
+from ..state.read_requests import READS, Answer, content, opened
+from .authorization import Authorization, own_nonce
+from .chunkservers import ChunkserverAdministration
 from .cluster_status import Incident, IncidentLog, space, status
 from .compound import Execution, parse
 from .leader import Leader
 from .member_status import MemberView
+
+READ_COPIES_TIMEOUT_MS = 60_000
+DAMAGES_AT_ONCE = 2_000
 
 log = logging.getLogger(__name__)
 
@@ -55,20 +70,32 @@ class Service:
         self._mutations = leader.mutations
         self._chunks = leader.chunks
         self._layouts = Layouts(
-            leader.state, leader.chunks, lambda: leader.sessions.orphans.frees_space
+            leader.state,
+            leader.chunks,
+            leader.capabilities,
+            self._check_alive,
+            leader.frees_space,
         )
+        self._authorization = Authorization(leader.state)
         self._incidents = IncidentLog()
         self._resuming: dict[Peer, meta.ResumeSession] = {}
         """The parts so far of a ResumeSession that comes in several."""
+        administration = ChunkserverAdministration(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
             meta.Open: self._open,
+            CreateSnapshot: self._create_snapshot,
             meta.Release: self._release,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
             meta.GetSpace: lambda request, caller: Answer(space(leader, request.inode)),
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,
+            CheckCopies: lambda request, caller: Answer(
+                check_copies(self._state, self._chunks, request)
+            ),
+            ReadCopies: self._read_copies,
+            ListDamage: self._list_damage,
             Claim: self._claim,
             ClaimFree: self._claim_free,
             GetContents: self._get_contents,
@@ -79,6 +106,9 @@ class Service:
             meta.ResumeSession: self._resume_session,
             meta.KeepAlive: self._keep_alive,
             meta.CloseSession: self._close_session,
+            ListChunkservers: lambda request, caller: administration.list_all(request),
+            DrainChunkservers: lambda request, caller: administration.drain(request),
+            ForgetChunkservers: lambda request, caller: administration.forget(request),
             chunk_messages.Register: self._register,
             chunk_messages.ReportChunks: self._report_chunks,
             chunk_messages.Heartbeat: self._heartbeat,
@@ -90,11 +120,13 @@ class Service:
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
         """Answer a request, now or later."""
         request = incoming.request
+        if self._authorization.limits(incoming.peer) is not None:
+            request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current:
             self._reply(incoming, read(self._state, request))
             return None
-        if isinstance(request, meta.Change):
+        if isinstance(request, meta.Change) and type(request) is not CreateSnapshot:
             done = self._replier(incoming)
             return self._mutations.submit(incoming.mutation, request, incoming.payload, done)
         found = self._answer(request, Caller(incoming.peer, incoming.mutation))
@@ -106,7 +138,9 @@ class Service:
     def _reply(self, incoming: Incoming, answer: Answer) -> None:
         """Send an answer that was found at this moment, and promise it if possible."""
         message, payload = answer
-        if type(incoming.request) is not Claim:
+        if isinstance(message, Volumes):
+            message = self._authorization.visible(incoming.peer, message)
+        if type(incoming.request) is not Claim and not _tells_of_trash(incoming.request, message):
             message = self._recalls.promised(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
 
@@ -131,11 +165,19 @@ class Service:
         if peer.remote.role == CHUNKSERVER:
             self._chunks.disconnected(peer)
 
+    def _admitted(self, request: Request[Any], caller: Caller) -> Request[Any]:
+        """The request, as far as its sender may ask it."""
+        access = self._authorization.limits(caller.peer)
+        if access is None:
+            return request
+        session = self._connections.session_on(caller.peer)
+        return self._authorization.admitted(access, request, session, caller.mutation)
+
     def _answer(self, request: Request[Any], caller: Caller) -> Answered:
         read = READS.get(type(request))
         if read is not None:
             return self._read(request, caller, lambda: read(self._state, request))
-        if isinstance(request, meta.Change):
+        if isinstance(request, meta.Change) and type(request) is not CreateSnapshot:
             return self._change(request, caller)
         other = self._others.get(type(request))
         if other is None:
@@ -153,7 +195,10 @@ class Service:
     # --- compounds ---------------------------------------------------------------------------
 
     def _compound(self, request: meta.Compound, caller: Caller) -> Answered:
-        return Execution(parse(request), lambda step: self._answer(step, caller)).start()
+        def perform(step: Request[Any]) -> Answered:
+            return self._answer(self._admitted(step, caller), caller)
+
+        return Execution(parse(request), perform).start()
 
     async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
         """A change that is a step of a compound."""
@@ -170,16 +215,23 @@ class Service:
         await finished.wait()
         return _as_answer(outcomes[0])
 
+    async def _create_snapshot(self, request: CreateSnapshot, caller: Caller) -> Answer:
+        """It is recognized by its nonce when it is repeated."""
+        return Answer(await self._leader.snapshots.create(request))
+
     # --- open files, layouts, status ---------------------------------------------------------
 
     def _open(self, request: meta.Open, caller: Caller) -> Answered:
         session = self._session(caller)
+        if is_in_snapshot(request.inode):  # nothing there is deleted because nobody has it open
+            return opened(self._state, request)
         return self._read(request, caller, lambda: self._open_now(request, session))
 
     def _open_now(self, request: meta.Open, session: int) -> Answer:
+        self._check_alive(session)  # it may have ended while a recall was waited for
         open_files = self._sessions.open_files
         inode = request.inode
-        if open_files.settled and not open_files.is_open(inode) and self._state.is_orphan(inode):
+        if open_files.settled and not open_files.is_open(inode) and self._state.has_no_name(inode):
             raise TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
         answer = content(self._state, inode, request.known_data_version)
         open_files.open(session, inode)
@@ -195,10 +247,27 @@ class Service:
         return self._read(request, caller, lambda: self._layouts.get(request, session))
 
     def _report_failure(self, request: meta.ReportFailure, caller: Caller) -> Answer:
-        return self._layouts.report_failure(request, self._connections.session_on(caller.peer))
+        session = self._connections.session_on(caller.peer)
+        limited = self._authorization.limits(caller.peer) is not None
+        return self._layouts.report_failure(request, session, limited=limited)
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         return Answer(status(self._leader, self._view, self._incidents))
+
+    async def _read_copies(self, request: ReadCopies, caller: Caller) -> Answer:
+        asked = chunk_messages.ReadAll(request.after, request.only)
+        call = self._chunks.connections.call(request.server, asked, READ_COPIES_TIMEOUT_MS)
+        return Answer(await call)
+
+    def _list_damage(self, request: ListDamage, caller: Caller) -> Answer:
+        number = self._incidents.number if request.number < 0 else request.number
+        if request.reported:
+            self._incidents.reported = max(self._incidents.reported, number)
+        found = self._incidents.behind(number, DAMAGES_AT_ONCE)
+        chunks = {one.handle: self._state.chunk(one.handle) for one in found}
+        inodes = {handle: chunk.inode if chunk else 0 for handle, chunk in chunks.items()}
+        blocks = [(one.server, one.handle, one.offset, inodes[one.handle]) for one in found]
+        return Answer(Damages(number + len(found), blocks, self._incidents.reported))
 
     def _get_contents(self, request: GetContents, caller: Caller) -> Answer:
         found, pieces = Contents([], []), []
@@ -230,7 +299,9 @@ class Service:
         return Answer(meta.Alive(self._sessions.leases.lease_ms))
 
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
-        entry = StartSession(request.nonce, request.host, request.pid, request.promises)
+        access = self._authorization.limits(caller.peer)
+        nonce = request.nonce if access is None else own_nonce(access, request.nonce)
+        entry = StartSession(nonce, request.host, request.pid, request.promises)
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
         assert isinstance(opened, meta.SessionOpened)
@@ -292,8 +363,8 @@ class Service:
         claimed = await self._coherence.claim(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )
-        attributes, limited = self._state.attributes(inode), self._state.is_limited(inode)
-        return Answer(meta.Node(attributes, promised=claimed, limited=limited))
+        limited = self._authorization.is_limited(caller.peer, inode)
+        return Answer(meta.Node(self._state.attributes(inode), promised=claimed, limited=limited))
 
     def _claim_free(self, request: ClaimFree, caller: Caller) -> Answer:
         inodes = request.inodes[:CONFIRMED_MAX]
@@ -319,7 +390,8 @@ class Service:
             )
         self._chunks.register(caller.peer, request)
         leader = self._leader
-        return Answer(chunk_messages.Registered(leader.config.heartbeat, leader.term))
+        keys, floor = leader.capabilities.keys, self._state.tables.history.floor
+        return Answer(chunk_messages.Registered(leader.config.heartbeat, leader.term, keys, floor))
 
     def _chunkserver(self, caller: Caller) -> int:
         """The chunkserver that is registered on this connection. INVALID when there is none."""
@@ -337,9 +409,10 @@ class Service:
         return Answer(Done())
 
     def _report_bad(self, request: chunk_messages.ReportBad, caller: Caller) -> Answer:
-        server, handle, offset = self._chunkserver(caller), request.handle, request.offset
-        log.warning("chunkserver %016x: bad block in chunk %016x at %d", server, handle, offset)
-        self._incidents.note(Incident(self._leader.clock.now_ns(), handle, server, offset))
+        server, handle = self._chunkserver(caller), request.handle
+        for offset in (request.offset, *request.others):
+            log.warning("chunkserver %016x: bad block in chunk %016x at %d", server, handle, offset)
+            self._incidents.note(Incident(self._leader.clock.now_ns(), handle, server, offset))
         self._chunks.report_bad(server, request)
         return Answer(Done())
 
@@ -348,3 +421,16 @@ def _as_answer(outcome: Message | TideError) -> Answer:
     if isinstance(outcome, TideError):
         raise outcome
     return Answer(outcome)
+
+
+def _tells_of_trash(request: Request[Any], reply: Message) -> bool:
+    """Whether the answer is about names in the trash. They appear there without a recall, as soon
+    as nobody has their files open any more. Files in the trash do not change."""
+    number = getattr(request, "inode", 0) or getattr(request, "parent", 0)
+    if type(request) is meta.Lookup:
+        return is_in_trash(number) or request.name == TRASH_NAME
+    if type(number) is not int or not is_in_trash(number):
+        return False
+    return type(reply) is meta.Listing or (
+        type(reply) is meta.Node and reply.attributes.kind is Kind.DIRECTORY
+    )

@@ -10,9 +10,12 @@ from typing import Any, get_args
 
 import trio
 
+from ...fs.access.audit import ACTS, Audit
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.messages.access import Enrol, GetAuthority, Identify
 from ...fs.messages.base import Done, Request
+from ...fs.messages.check import CheckState, RepairState, StateRepaired
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.raft import (
     ChangeMembers,
@@ -29,6 +32,7 @@ from ...fs.messages.raft import (
     SnapshotPiece,
     TransferLeadership,
 )
+from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Incoming, Peer
 from ..raft.contract import Role
 from ..replication.driver import Driver
@@ -36,7 +40,9 @@ from ..replication.peers.snapshot_receiver import SnapshotReceiver
 from ..replication.peers.transport import Transport
 from ..replication.reconfiguration_plan import name_of
 from ..state.read_requests import READS
+from .admission import Admission
 from .member_status import MemberView
+from .state_check import StateChecks
 from .term import Term
 
 SOON_MS = 20
@@ -49,11 +55,19 @@ class Router:
     """Routes the requests to one member, whether it leads or not."""
 
     def __init__(
-        self, driver: Driver, transport: Transport, receiver: SnapshotReceiver, view: MemberView
+        self,
+        driver: Driver,
+        transport: Transport,
+        receiver: SnapshotReceiver,
+        view: MemberView,
+        clock: Clock,
+        admission: Admission | None = None,
     ) -> None:
         self._driver = driver
         self._transport = transport
         self._view = view
+        self._audit = Audit(clock)
+        self.state_checks = StateChecks(driver)
         self._term: Term | None = None
         self._peers: dict[Peer, None] = {}  # in the order in which they came
         """Connections of clients and chunkservers: they are closed when a term ends."""
@@ -70,12 +84,22 @@ class Router:
             SnapshotPiece: receiver.handle,
             ChangeMembers: self._change_members,
             TransferLeadership: self._transfer,
+            CheckState: self._check_state,
+            RepairState: self._repair_state,
         }
+        if admission is not None:
+            self._local |= {
+                GetAuthority: admission.tell_authority,
+                Enrol: admission.enrol,
+                Identify: admission.identify,
+            }
         for notice in get_args(RaftMessage):
             self._local[notice] = self._deliver
 
     def handle(self, incoming: Incoming) -> Answering:
         """Answer a request, now or later. The handler for the RPC shell."""
+        if type(incoming.request) in ACTS:
+            self._audit.asked(incoming.peer, self._name_of(incoming.peer), incoming.request)
         local = self._local.get(type(incoming.request))
         if local is not None:
             return local(incoming)
@@ -85,9 +109,20 @@ class Router:
                 later = term.service.handle(incoming)
                 return None if later is None else term.during(later)
             return term.during(self._handle_confirmed(term, incoming))
-        if type(incoming.request) in READS and self._driver.core.role is not Role.LEADER:
+        is_local = incoming.peer.speaker is None  # only the leader knows the limits of others
+        if (
+            is_local
+            and type(incoming.request) in READS
+            and self._driver.core.role is not Role.LEADER
+        ):
             return self._read(incoming)
         raise self._not_leader()
+
+    def _name_of(self, peer: Peer) -> str:
+        if peer.speaker is None:
+            return "a local process"
+        access = self._driver.state.access(peer.speaker.number)
+        return peer.remote.role if access is None else access.name
 
     # --- terms -------------------------------------------------------------------------------
 
@@ -192,6 +227,10 @@ class Router:
         found = await self._driver.store.digest()
         incoming.reply(Digest(found.applied_index, found.digest))
 
+    async def _check_state(self, incoming: Incoming) -> None:
+        assert isinstance(incoming.request, CheckState)
+        incoming.reply(await self.state_checks.answer(incoming.request))
+
     # --- what only a leader does, beside serving ---------------------------------------------
 
     def _leading(self) -> Term:
@@ -205,6 +244,12 @@ class Router:
         return term.during(
             _done(incoming, term.reconfiguration.change(incoming.request, incoming.peer))
         )
+
+    async def _repair_state(self, incoming: Incoming) -> None:
+        assert isinstance(incoming.request, RepairState)
+        term = self._leading()
+        repairs = self.state_checks.repairs(incoming.request.run)
+        incoming.reply(StateRepaired(await term.during(term.corrections.make(repairs))))
 
     async def _transfer(self, incoming: Incoming) -> None:
         """Not within the term, which this brings to its end."""

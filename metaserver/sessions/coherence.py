@@ -13,16 +13,19 @@ it holds exclusively. A change waits for recalls, and for changes that are in th
 for nothing. A read waits for recalls only. A claim waits for all of these, and for earlier claims.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any, TypeAlias
 
 import trio
 
+from ...fs.errors import Code, TideError
 from ...fs.limits import CLAIM_PATIENCE_MS
 from ...fs.messages.base import Request
 from ...fs.messages.locks import LockKind
-from ...fs.messages.meta import Change, Rename, Unlink
+from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
+from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..state.machine import State
 from ..state.read_requests import Answer
@@ -36,6 +39,7 @@ from .read_write_sets import (
     read_set,
     reply_set,
     resolves_names,
+    snapshot_inodes,
     write_set,
 )
 from .recalls import Recalls
@@ -47,7 +51,8 @@ Answered: TypeAlias = Answer | Awaitable[Answer]
 Answering: TypeAlias = Callable[[], Answered]
 
 
-_OF_VOLUMES = (CreateVolume, SetVolume, MountVolume, RemoveVolume)
+_OF_VOLUMES = (CreateVolume, SetVolume, MountVolume, RemoveVolume, CreateSnapshot)
+_OF_ALL = (SetVolume, CreateSnapshot)
 
 
 class _HeldExclusivelyError(Exception):
@@ -95,6 +100,8 @@ class Coherence:
         self._reclaimed = trio.Event()
         self._finished: trio.Event | None = None
         """The end of a change, a read or a claim; only while somebody waits for it."""
+        self._barriers = 0
+        """While there are any, nobody gets an exclusive promise."""
         self._recalled_in = (NO_SESSION, 0)
         """The session and the directory of the last removal of a name that had to wait."""
 
@@ -103,6 +110,17 @@ class Coherence:
         if self._grace_period.promise_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
+
+    @contextmanager
+    def no_new_claims(self) -> Iterator[None]:
+        """Meanwhile nobody gets an exclusive promise, except for what a client has created under
+        one that it had."""
+        self._barriers += 1
+        try:
+            yield
+        finally:
+            self._barriers -= 1
+            self._one_finished()
 
     # --- changes -----------------------------------------------------------------------------
 
@@ -230,10 +248,12 @@ class Coherence:
         return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
 
     def _write_set(self, change: Change[Any]) -> Inodes:
-        """With a new quota, all exclusive inodes as well: their holders make changes on their own,
-        and must know the quota."""
+        """With a new quota, or for a snapshot, all exclusive inodes as well: their holders make
+        changes on their own, which must know the quota, and be in the snapshot."""
         found = write_set(self._state, change)
-        return (*found, *self._promises.exclusive) if isinstance(change, SetVolume) else found
+        if isinstance(change, RemoveSnapshot):
+            return (*found, *self._promises.held_among(snapshot_inodes(self._state, change)))
+        return (*found, *self._promises.exclusive) if isinstance(change, _OF_ALL) else found
 
     def _extend_write_set(self, pending: PendingChange) -> None:
         found = self._write_set(pending.change)
@@ -274,6 +294,8 @@ class Coherence:
         try:
             return self._read_now(session, request, answer)
         except _HeldExclusivelyError as error:
+            if isinstance(request, ReadDirectory) and request.unhindered:
+                raise TideError(Code.WOULD_BLOCK, f"others change {error.inodes}") from None
             return self._read_after_recall(session, request, answer, error)
         except _MayBeOutdatedError:
             return self._read_after_reclaim(session, request, answer)
@@ -358,7 +380,7 @@ class Coherence:
     def claim_free(self, session: int, inodes: Sequence[int]) -> list[int]:
         """Promise exclusively those of the inodes that no other session uses and no quota limits;
         which these are."""
-        if not self._recalls.make_room(len(inodes)):
+        if self._barriers or not self._recalls.make_room(len(inodes)):
             return []
         found = [inode for inode in inodes if self._is_free_to_claim(session, inode)]
         for inode in found:
@@ -401,8 +423,10 @@ class Coherence:
             elif promises.conflicts(session, mine):
                 self._recalls.send(promises.recall(session, mine))
                 await self._recalls.wait_complete(promises.pending(session, mine))
-            elif promises.changing.by_others(session, inode) or self._reading.by_others(
-                session, inode
+            elif (
+                self._barriers
+                or promises.changing.by_others(session, inode)
+                or self._reading.by_others(session, inode)
             ):
                 await self._wait_next_finished()
             else:

@@ -1,7 +1,7 @@
 """Deletes orphans: files without a name, as soon as no session has them open.
 
 After a change of the leader nothing is deleted before it is known what is open. Only chunks that
-were cut off from long files go at once, for nobody can have those open.
+were cut off from long files, and what removed snapshots had, go at once: nobody has those open.
 """
 
 import logging
@@ -19,7 +19,7 @@ from .promises import Promises
 
 REAPED_AT_ONCE = 1_000
 LOOK_MS = 1_000
-"""How often to look for chunks that were cut off."""
+"""How often to look for such leftovers."""
 RETRY_MS = 1_000
 REAP_PATIENCE_MS = 3_000
 """A client that closes a file says so some 100 ms later, or more under load."""
@@ -67,6 +67,10 @@ class OrphanReaper:
             self._waiting |= dict.fromkeys(found)
             self._work.set()
 
+    def wake(self) -> None:
+        """There may be leftovers."""
+        self._work.set()
+
     def sweep(self) -> None:
         """Look at all orphans, once in a term, as soon as it is known what is open."""
         if self._open_files.settled and not self._swept:
@@ -88,11 +92,11 @@ class OrphanReaper:
             with trio.move_on_after(LOOK_MS / 1000):
                 await self._work.wait()
             self._work = trio.Event()
-            while self._waiting or self._state.tables.chunks.has_detached():
+            while self._waiting or self._state.has_leftovers():
                 batch = list(islice(self._waiting, REAPED_AT_ONCE))
                 unused = [inode for inode in batch if not self._open_files.is_open(inode)]
                 try:
-                    if unused or self._state.tables.chunks.has_detached():
+                    if unused or self._state.has_leftovers():
                         await self._driver.perform(Reap(unused))
                     self._promises.forget(unused)
                     for inode in batch:

@@ -132,6 +132,10 @@ class Promises:
         """All inodes that are held exclusively."""
         return tuple(self._exclusive)
 
+    def held_among(self, inodes: range) -> list[int]:
+        """Those on which any session holds a promise. This looks at all promises."""
+        return [inode for inode in self._holders if inode in inodes]
+
     def holders(self, inode: int) -> list[int]:
         """The sessions that hold a promise on it."""
         return self._others(NO_SESSION, inode)

@@ -8,15 +8,20 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from ...fs.attributes import MODE_XATTR
+from ...fs.codec import unpack
 from ...fs.limits import NAME_MAX_BYTES
-from ...fs.messages import locks, meta, modlog, promises, volumes
+from ...fs.messages import access, locks, meta, modlog, promises, snapshots, volumes
 from ...fs.messages.base import Message, Request
+from ...fs.snapshot_inodes import DIRECTORY, inode_in
+from ..state import entries, keys
 from ..state.machine import State
+from ..state.operations.correct import LOST_FOUND
 
 Inodes: TypeAlias = tuple[int, ...]
 Names: TypeAlias = tuple[tuple[int, bytes], ...]
 
 NONE: Inodes = ()
+_OF_INODES = {keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, keys.MAP}
 
 
 def write_set(state: State, change: meta.Change[Any]) -> Inodes:
@@ -116,8 +121,39 @@ def _root(state: State, inode: int) -> Inodes:
     return (inode, parent) if parent else (inode,)
 
 
+def _snapshot(state: State, request: Any) -> Inodes:
+    """The directory, and the one with its snapshots."""
+    return (request.directory, inode_in(DIRECTORY, request.directory))
+
+
+def snapshot_inodes(state: State, change: snapshots.RemoveSnapshot) -> range:
+    """The numbers of everything in a snapshot. Another one may get them later."""
+    for one in state.tables.history.snapshots:
+        if (one.directory, one.name) == (change.directory, change.name):
+            return range(inode_in(one.number, 0), inode_in(one.number + 1, 0))
+    return range(0)
+
+
 def _mount(state: State, request: volumes.MountVolume) -> Inodes:
     return (*_volume(state, request), request.parent)
+
+
+def _corrected(state: State, change: entries.CorrectRecords) -> Inodes:
+    """The keys of what belongs to an inode begin with its number. A name also concerns the inode
+    that it leads to."""
+    found = [one for one in change.changes if one.key[:1] in _OF_INODES]
+    names = [one.after or one.before for one in found if one.key[:1] == keys.DENTRY]
+    return (
+        *(keys.first_number(one.key) for one in found),
+        *(unpack(packed)[0] for packed in names if packed),
+    )
+
+
+def _reconnected(state: State, change: entries.Reconnect) -> Inodes:
+    """Also the directory that gets it, and the one above that."""
+    inode = state.tables.inodes.get(change.inode)
+    top = 0 if inode is None else inode.volume
+    return (change.inode, change.directory, top, *_named(state, top, LOST_FOUND))
 
 
 WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
@@ -145,6 +181,16 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     locks.SetLock: _nothing,
     locks.Unlock: _nothing,
     locks.Withdraw: _nothing,
+    snapshots.CreateSnapshot: _snapshot,
+    snapshots.RemoveSnapshot: _snapshot,
+    snapshots.SetSchedule: _nothing,
+    snapshots.SetTrash: _nothing,
+    access.AddAccess: _nothing,
+    access.RemoveAccess: _nothing,
+    entries.CorrectRecords: _corrected,
+    entries.Reconnect: _reconnected,
+    entries.CorrectCounts: _nothing,
+    entries.RaiseNumbers: _nothing,
 }
 """For every kind of Change. An open with O_TRUNC is a SetAttributes."""
 

@@ -47,7 +47,23 @@ class LocksGranted(NamedTuple):
     grants: list[tuple[int, int]]
 
 
-Effect: TypeAlias = ChunksDropped | Orphaned | SessionStarted | SessionEnded | LocksGranted
+class AccessChanged(NamedTuple):
+    """Some machine may do other things than before."""
+
+
+class ChunkserversChanged(NamedTuple):
+    """Chunkservers are to be emptied, or are gone for good."""
+
+
+Effect: TypeAlias = (
+    ChunksDropped
+    | Orphaned
+    | SessionStarted
+    | SessionEnded
+    | LocksGranted
+    | AccessChanged
+    | ChunkserversChanged
+)
 
 
 class Applied(NamedTuple):

@@ -1,8 +1,11 @@
 """Entries of the replicated log, and the changes that only the leader proposes."""
 
+import msgspec
+
 from ...fs.codec import pack
+from ...fs.messages.access import Access
 from ...fs.messages.base import Done, Message, Request, as_sent, method
-from ...fs.messages.meta import SessionOpened
+from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 
 
@@ -167,6 +170,120 @@ class SetSessionLease(Request[Done]):
     lease_ms: int
 
 
+@method(0x030D)
+class SecureCluster(Request[Done]):
+    """The cluster has an authority, whose certificate and key are in PEM. Nothing happens when it
+    has one already."""
+
+    certificate: bytes
+    key: bytes
+
+
+@method(0x030E)
+class UseToken(Request[Access]):
+    """A machine has shown the secret with this SHA-256. ACCESS_DENIED: none has it, or no more."""
+
+    token: bytes
+
+
+@method(0x030F)
+class CopyOnWrite(Request[Done]):
+    """A file gets a ``copy`` of a chunk that snapshots have, with its first ``length`` bytes, so
+    that it can be written. LAYOUT_CHANGED when the file does not have the chunk any more."""
+
+    handle: int
+    copy: int
+    version: int
+    length: int
+
+
+class RecordChange(Message):
+    """A record of the state that is to be ``after``, if it is ``before``. None: there is none."""
+
+    key: bytes
+    before: bytes | None
+    after: bytes | None
+
+
+@method(0x0310)
+class CorrectRecords(Change[Done]):
+    """Correct records that a check has found wrong (``check/``).
+
+    STALE_VERSION, and nothing is changed, when one of them is not as it was when it was checked.
+    """
+
+    changes: list[RecordChange]
+
+
+@method(0x0311)
+class Reconnect(Change[Done]):
+    """Give an inode that cannot be reached a name in `lost+found`, in the root of its volume.
+
+    ``directory`` and ``name``: the name that it has, in a ring of directories; 0: none.
+    ``record``: the inode as it was when it was checked (STALE_VERSION).
+    """
+
+    inode: int
+    record: bytes
+    directory: int
+    name: bytes
+
+
+class UsageChange(Message):
+    """What is missing in the counted usage of a volume."""
+
+    volume: int
+    inodes: int
+    stored_bytes: int
+
+
+@method(0x0312)
+class CorrectCounts(Change[Done]):
+    """Add what is missing in the totals.
+
+    It must happen once. So only a leader proposes it that has counted everything in this term, and
+    corrects nothing else meanwhile.
+    """
+
+    inodes: int
+    stored_bytes: int
+    chunks: int
+    mounted_inodes: int
+    mounted_bytes: int
+    volumes: list[UsageChange]
+    in_trash: list[UsageChange] = msgspec.field(default_factory=list)
+
+
+@method(0x0313)
+class RaiseNumbers(Change[Done]):
+    """The next inode and the next chunk get at least these numbers."""
+
+    next_inode: int
+    next_handle: int
+
+
+@method(0x0318)
+class EmptyBin(Request[Done]):
+    """Delete what is in a bin of the trash. Nothing happens when that was done."""
+
+    epoch: int
+
+
+@method(0x0328)
+class DrainServers(Request[Done]):
+    """All replicas of these chunkservers are to be moved to others, or need not be."""
+
+    servers: list[int]
+    draining: bool
+
+
+@method(0x0329)
+class ForgetServers(Request[Done]):
+    """These chunkservers are gone for good. One that comes back is admitted as a new one."""
+
+    servers: list[int]
+
+
 INTERNAL_METHODS = frozenset(
     request.METHOD
     for request in (
@@ -183,6 +300,16 @@ INTERNAL_METHODS = frozenset(
         DoubtChunks,
         RaiseVersion,
         SetSessionLease,
+        SecureCluster,
+        UseToken,
+        CopyOnWrite,
+        EmptyBin,
+        CorrectRecords,
+        Reconnect,
+        CorrectCounts,
+        RaiseNumbers,
+        DrainServers,
+        ForgetServers,
     )
 )
 """Changes that a client may not request."""

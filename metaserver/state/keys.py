@@ -13,17 +13,28 @@
 | ``D`` inode, place         | place: what is cut off ends before it      |
 | ``t`` inode, chunk index   | handle that a truncation took away there   |
 | ``c`` chunk handle         | ChunkRecord                                |
-| ``o`` inode                | an orphan: nothing, 1 if it may get a name |
+| ``o`` inode                | an orphan: 1: may get a name, 2: in trash  |
 | ``s`` session              | (nonce, host, pid, started_ns)             |
 | ``n`` nonce                | session                                    |
 | ``r`` session, slot        | SlotRecord                                 |
 | ``v`` server               | (role, host, addresses)                    |
+| ``z`` server               | nothing: this chunkserver is to be emptied |
 | ``g``                      | Configuration of the group of metaservers  |
 | ``e`` modification log     | ModificationLog, but for its number        |
 | ``V`` inode                | VolumeRecord of the volume with that root  |
+| ``C``                      | certificate and key of the authority       |
+| ``A`` access               | Access                                     |
+| ``E`` epoch                | SnapshotRecord: see ``history.py``         |
+| ``Y`` inode                | (hourly, daily): the schedule of snapshots |
+| ``G`` epoch                | Bin: see ``trash.py``                      |
+| ``J`` epoch, key           | a record in a bin of the trash             |
+| ``f`` volume               | InTrash: see ``trash.py``                  |
+| ``O`` epoch, key           | what the record was; empty: there was none |
+| ``p`` chunk handle         | how often snapshots have kept that chunk   |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
 
-The longest key is a name of 255 bytes behind 9 others; LMDB takes 511.
+A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
+The longest key is a name of 255 bytes behind 18 others; LMDB takes 511.
 """
 
 from struct import Struct
@@ -44,9 +55,19 @@ SESSION = b"s"
 NONCE = b"n"
 SLOT = b"r"
 SERVER = b"v"
+DRAINING = b"z"
 GROUP = b"g"
 MODLOG = b"e"
 VOLUME = b"V"
+AUTHORITY = b"C"
+ACCESS = b"A"
+SNAPSHOT = b"E"
+KEPT = b"O"
+SCHEDULE = b"Y"
+BIN = b"G"
+BINNED = b"J"
+TRASH = b"f"
+PINNED = b"p"
 HELD = b"h"
 WAITING = b"w"
 WAITS_OF = b"u"
@@ -77,6 +98,16 @@ def paired(prefix: bytes, number: int, second: int) -> bytes:
 def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
     """A key of three numbers."""
     return _three(prefix, number, second, third)
+
+
+def kept(epoch: int, key: bytes) -> bytes:
+    """The key of what another record was at a snapshot."""
+    return _one(KEPT, epoch) + key
+
+
+def binned(epoch: int, key: bytes) -> bytes:
+    """The key of a record in a bin of the trash."""
+    return _one(BINNED, epoch) + key
 
 
 def lock_prefix(inode: int, *parts: int) -> bytes:

@@ -1,6 +1,6 @@
 """A key-value store in memory."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from sortedcontainers import SortedDict
 
@@ -20,6 +20,14 @@ class MemoryKeyValue:
 
     def delete(self, key: bytes) -> bool:
         return self._items.pop(key, None) is not None
+
+    def update(self, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Set the values of many keys. None: remove the key."""
+        for key, value in pairs:
+            if value is None:
+                self.delete(key)
+            else:
+                self.put(key, value)
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         # The scan begins behind ``after``, or with the first key that has the prefix.

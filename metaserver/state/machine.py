@@ -14,6 +14,7 @@ from ...fs.messages.base import METHODS, Message, Request
 from ...fs.replicated_limits import SESSION_SLOTS
 from .effects import Applied, Context, Effect
 from .entries import INTERNAL_METHODS, Entry
+from .history import Past, SnapshotRecord
 from .kv import KeyValue, digest_of
 from .operations.registry import decide, logged_request
 from .queries import Queries
@@ -28,6 +29,8 @@ class State(Queries):
     def __init__(self, kv: KeyValue) -> None:
         """The state in ``kv``. Nothing is written before the first entry is applied."""
         super().__init__(Tables(kv))
+        self._past: dict[int, State] = {}
+        """As it was at snapshots, by epoch."""
 
     def apply(self, entry: Entry) -> Applied:
         """Carry out the next entry. Its index must follow the last one.
@@ -51,6 +54,14 @@ class State(Queries):
     ) -> None:
         """Raise the error that ``apply`` would answer in the present state. Changes nothing."""
         decide(self.tables, request, payload, session)
+
+    def at(self, snapshot: SnapshotRecord) -> "State":
+        """The state as it was at a snapshot: only its files and their names. Read only."""
+        history = self.tables.history
+        if snapshot.epoch not in self._past:
+            self._past = {one: self._past[one] for one in history.epochs if one in self._past}
+            self._past[snapshot.epoch] = State(Past(self.tables.kv, history, snapshot.epoch))
+        return self._past[snapshot.epoch]
 
     def digest(self) -> int:
         """A checksum of everything: equal on members that applied the same entries."""

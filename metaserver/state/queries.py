@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from ...fs.attributes import Attributes, Kind
+from ...fs.codec import unpack
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import (
@@ -14,8 +15,11 @@ from ...fs.limits import (
     READDIR_ENTRIES_MAX,
 )
 from ...fs.messages import meta
+from ...fs.messages.access import Access
 from ...fs.messages.names import FindNames, FoundName, FoundNames
+from ...fs.messages.snapshots import Schedule, Snapshot
 from ...fs.messages.volumes import Volume
+from . import keys
 from .keys import NUMBER_MAX
 from .operations.checks import check_name, check_xattr_name
 from .records import (
@@ -28,7 +32,7 @@ from .records import (
     VolumeRecord,
 )
 from .tables.catalog import Tables
-from .tables.chunks import INDEX_END
+from .tables.chunks import INDEX_END, NO_CUT
 from .tables.inodes import Inode
 from .tables.volumes import described
 
@@ -73,10 +77,15 @@ class Queries:
 
     def is_limited(self, inode: int) -> bool:
         """Whether a quota may refuse changes of an inode, or it is in another volume than the root
-        of the tree. Then a client cannot predict the result of a change."""
+        of the tree, or has snapshots. Then a client cannot predict the result of a change."""
         found = self.tables.inodes.get(inode)
         root = self.tables.volumes.get(ROOT)
-        return found is None or found.volume != ROOT or root.bytes_max + root.inodes_max > 0
+        return (
+            found is None
+            or found.volume != ROOT
+            or root.bytes_max + root.inodes_max > 0
+            or inode in self.tables.history.directories
+        )
 
     def attributes(self, inode: int) -> Attributes:
         """STALE_HANDLE when it is gone. Orphans still have attributes."""
@@ -174,6 +183,17 @@ class Queries:
         """Whether any inode waits to be reaped."""
         return next(self.tables.inodes.orphans(), None) is not None
 
+    def has_leftovers(self) -> bool:
+        """Whether there are chunks to delete that were cut off, or records of removed snapshots."""
+        tables = self.tables
+        return (
+            tables.chunks.has_detached() or tables.history.has_removed or tables.trash.has_removed
+        )
+
+    def has_no_name(self, inode: int) -> bool:
+        """Whether an inode lost its last name. It may be in the trash."""
+        return self.is_orphan(inode) or self.tables.inodes.is_trashed(inode)
+
     def orphans(self) -> list[int]:
         """All inodes that wait to be reaped."""
         return list(self.tables.inodes.orphans())
@@ -209,12 +229,45 @@ class Queries:
         return (
             chunk is not None
             and inode is not None
+            and self.tables.chunks.is_in_file(handle, chunk)
             and 0 < inode.size - chunk.index * CHUNK_BYTES < CHUNK_BYTES
         )
 
     def chunk(self, handle: int) -> ChunkRecord | None:
         """One chunk, None when it belongs to no file."""
         return self.tables.chunks.record(handle)
+
+    def snapshots(self) -> list[Snapshot]:
+        """All of them, the oldest first."""
+        return [
+            Snapshot(one.number, one.directory, one.name, one.made_ns)
+            for one in self.tables.history.snapshots
+        ]
+
+    def schedules(self) -> list[Schedule]:
+        """By which snapshots are made, by directory."""
+        found = self.tables.kv.scan(keys.SCHEDULE)
+        return [Schedule(keys.last_number(key), *unpack(packed)) for key, packed in found]
+
+    def is_in_snapshot(self, handle: int) -> bool:
+        """Whether a chunk of a file must be copied before it is written."""
+        return self.tables.chunks.is_in_snapshot(handle)
+
+    def cut_of(self, handle: int) -> int:
+        """The pending cut of a chunk, NO_CUT (-1): there is none. What only snapshots have stays
+        whole."""
+        chunk = self.tables.chunks.record(handle)
+        if chunk is None or not self.tables.chunks.is_in_file(handle, chunk):
+            return NO_CUT
+        return chunk.cut
+
+    def length_of_chunk(self, handle: int) -> int:
+        """How many bytes of its file are in a chunk, holes included; 0 when it is gone."""
+        chunk = self.tables.chunks.record(handle)
+        inode = None if chunk is None else self.tables.inodes.get(chunk.inode)
+        if chunk is None or inode is None:
+            return 0
+        return max(0, min(inode.size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
 
     def all_chunks(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
         """Every (handle, chunk) behind the handle ``after``, by handle.
@@ -273,9 +326,25 @@ class Queries:
         """The last change in a slot. ``.answer()`` is its reply."""
         return self.tables.sessions.slot(session, slot)
 
+    def authority(self) -> tuple[bytes, bytes] | None:
+        """The certificate and the key of the cluster's authority; None: everybody may use it."""
+        return self.tables.accesses.authority()
+
+    def access(self, number: int) -> Access | None:
+        """What the machine with this number may do, or None."""
+        return self.tables.accesses.get(number)
+
+    def accesses(self) -> list[Access]:
+        """The machines that may use the cluster, by name."""
+        return sorted(self.tables.accesses.all(), key=lambda access: access.name)
+
     def servers(self) -> list[ServerRecord]:
         """The servers that were admitted, by id."""
         return list(self.tables.servers.all())
+
+    def draining(self) -> list[int]:
+        """The chunkservers that are to be emptied."""
+        return self.tables.servers.draining()
 
     def _parent_of(self, directory: Inode) -> Inode:
         """NO_ENTRY when the directory was removed, and its parent is gone as well."""

@@ -4,10 +4,23 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...fs.codec import Buffer
-from ...fs.messages import locks, meta, names, volumes
+from ...fs.messages import access, locks, meta, names, snapshots, volumes
 from ...fs.messages.base import Message, Request
+from ...fs.snapshot_inodes import NAME as SNAPSHOTS
+from ...fs.snapshot_inodes import TRASH_NAME as TRASH
+from ...fs.snapshot_inodes import is_in_snapshot
 from .locks.queries import blocking_lock, list_locks, session_locks
 from .machine import State
+from .operations.access import check_secured
+from .snapshot_changes import list_changes
+from .snapshot_reads import (
+    is_snapshots,
+    list_snapshots,
+    look_up_snapshots,
+    read_snapshot,
+    snapshot_with,
+)
+from .trash_reads import is_trash, look_up_trash
 
 
 class Answer(NamedTuple):
@@ -17,7 +30,24 @@ class Answer(NamedTuple):
     payload: Buffer = b""
 
 
+def _with_snapshots(read: Callable[[State, Any], Answer]) -> Callable[[State, Any], Answer]:
+    """``read``, also for inodes in snapshots."""
+
+    def answer(state: State, request: Any) -> Answer:
+        if is_in_snapshot(request.inode):
+            return Answer(*read_snapshot(state, request, request.inode, read))
+        return read(state, request)
+
+    return answer
+
+
 def _lookup(state: State, request: meta.Lookup) -> Answer:
+    if is_in_snapshot(request.parent):
+        return Answer(*read_snapshot(state, request, request.parent, _lookup))
+    if request.name == SNAPSHOTS and is_snapshots(state, request):
+        return Answer(look_up_snapshots(state, request))
+    if request.name == TRASH and is_trash(state, request):
+        return Answer(look_up_trash(state, request))
     return Answer(state.lookup(request.parent, request.name))
 
 
@@ -49,12 +79,22 @@ def _get_extents(state: State, request: meta.GetExtents) -> Answer:
     return Answer(state.extents(request.inode, request.offset))
 
 
+def opened(state: State, request: meta.Open) -> Answer:
+    """A file that is opened."""
+    return _opened(state, request)
+
+
 def content(state: State, inode: int, known_data_version: int) -> Answer:
     """A file that is opened: its attributes, and its inline bytes unless the client has them."""
     attributes, inline = state.content(inode)
     known = attributes.data_version == known_data_version
     payload = b"" if inline is None or known else inline
     return Answer(meta.Content(attributes, inline is not None), payload)
+
+
+_opened = _with_snapshots(
+    lambda state, request: content(state, request.inode, request.known_data_version)
+)
 
 
 def _get_session_locks(state: State, request: locks.GetSessionLocks) -> Answer:
@@ -70,6 +110,8 @@ def _list_locks(state: State, request: locks.ListLocks) -> Answer:
 
 
 def _find_names(state: State, request: names.FindNames) -> Answer:
+    if request.snapshot:
+        state = state.at(snapshot_with(state, request.snapshot))
     return Answer(state.find_names(request))
 
 
@@ -77,18 +119,26 @@ def _list_volumes(state: State, request: volumes.ListVolumes) -> Answer:
     return Answer(volumes.Volumes(state.volumes()))
 
 
+def _list_access(state: State, request: access.ListAccess) -> Answer:
+    check_secured(state.tables)
+    return Answer(access.Accesses(state.accesses()))
+
+
 READS: dict[type[Request[Any]], Callable[[State, Any], Answer]] = {
     meta.Lookup: _lookup,
-    meta.GetAttributes: _get_attributes,
-    meta.ReadLink: _read_link,
-    meta.ReadDirectory: _read_directory,
-    meta.ListXattrs: _list_xattrs,
-    meta.GetXattr: _get_xattr,
-    meta.GetContent: _get_content,
-    meta.GetExtents: _get_extents,
+    meta.GetAttributes: _with_snapshots(_get_attributes),
+    meta.ReadLink: _with_snapshots(_read_link),
+    meta.ReadDirectory: _with_snapshots(_read_directory),
+    meta.ListXattrs: _with_snapshots(_list_xattrs),
+    meta.GetXattr: _with_snapshots(_get_xattr),
+    meta.GetContent: _with_snapshots(_get_content),
+    meta.GetExtents: _with_snapshots(_get_extents),
     names.FindNames: _find_names,
     locks.GetSessionLocks: _get_session_locks,
     locks.TestLock: _test_lock,
     locks.ListLocks: _list_locks,
     volumes.ListVolumes: _list_volumes,
+    access.ListAccess: _list_access,
+    snapshots.ListSnapshots: lambda state, request: Answer(list_snapshots(state, request)),
+    snapshots.ListChanges: lambda state, request: Answer(list_changes(state, request)),
 }

@@ -126,3 +126,5 @@ class Totals(msgspec.Struct):
     """The time of day in the last entry that has one."""
     lease_ms: int = 0
     """The longest lease that a living session may have; 0: unknown."""
+    snapshot: int = 0
+    """The number of the last snapshot."""

@@ -8,10 +8,10 @@ the log raises it (``RaiseVersion``) when all members have reported that they kn
 | version | from then on |
 |---|---|
 | 0 | the first release |
-| 1 | the rules named below |
+| 1, 2 | the rules below that have this number |
 """
 
-NEWEST = 1
+NEWEST = 2
 """The newest version whose rules this release knows."""
 
 WALL_TIMES = 1
@@ -29,3 +29,12 @@ PATIENCE_IN_HEARTBEATS = 1
 BOUNDED_DELETION = 1
 """One entry deletes a bounded number of chunks. If there are more, they are detached, and later
 entries delete them."""
+
+ACCESS = 2
+"""The state says who may use the cluster."""
+CORRECTIONS = 2
+"""What a check finds wrong can be corrected."""
+SNAPSHOTS = 2
+"""There are snapshots, and a trash."""
+DRAINING = 2
+"""The state says which chunkservers are to be emptied, and chunkservers can be forgotten."""

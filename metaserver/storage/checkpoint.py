@@ -4,6 +4,9 @@ Each is a folder with the copy and a manifest, which has its index, term and che
 are kept, and the log from the older one on, so a damaged newer one costs only time. If there is no
 room for a third one, the older is removed before the next is made.
 
+Increments beside the copy have what has changed since (``increment.py``). They save replaying the
+log, and nothing depends on them.
+
 A checkpoint that was *received* from the leader is marked so until it is installed. Only a received
 one may be ahead of this member's own log.
 """
@@ -21,8 +24,11 @@ from ...fs.limits import MIB
 from ...fs.messages.base import Message
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import replace_file
+from .changed_keys import ChangedKeys
 from .free_space import Room, room_of
-from .store import Store
+from .increment import FORMAT as INCREMENT_FORMAT
+from .increment import Header, Increment, open_increment, write_increment
+from .store import Store, Stores
 
 FOLDER = "checkpoints"
 KEPT = 2
@@ -30,6 +36,7 @@ _NEW = f"{FOLDER}/new"
 _OLD = f"{FOLDER}/old"
 _STATE = "state"
 _MANIFEST = "manifest"
+_INCREMENT = "changes-"
 _FORMAT = 2
 _FORMATS_READ = (1, 2)
 """Format 1 ended before ``received``, and its state could be a little later than its index."""
@@ -63,12 +70,22 @@ class Checkpoint(NamedTuple):
         return f"{self.folder}/{_STATE}"
 
 
+class _Noted(NamedTuple):
+    """The checkpoint that a store was last copied to, and what has changed in it since."""
+
+    folder: str
+    until: int
+    """Up to this entry the checkpoint has everything, with its increments."""
+    changed: ChangedKeys
+
+
 class Checkpoints:
     """The checkpoints in one data folder."""
 
     def __init__(self, disk: Disk, cluster: str) -> None:
         self._disk = disk
         self._cluster = cluster
+        self._noted: _Noted | None = None
 
     async def found(self) -> list[Checkpoint]:
         """Those with a good manifest, the newest first. The others are named in the program's
@@ -127,12 +144,14 @@ class Checkpoints:
         It is on stable storage when this returns. The answer is an index: the log is still needed
         from the next record on. TideError: no checkpoint was made, and nothing has changed.
         """
+        self._noted = None
         self._disk.make_folder(FOLDER)
         if self._disk.exists(_NEW):
             self._disk.remove(_NEW)
         self._disk.make_folder(_NEW)
         try:
             # No await before this one: the copy begins at once, so it is of ``index``.
+            store.changed.take()
             await store.copy_to(f"{_NEW}/{_STATE}")
             file = self._disk.open(f"{_NEW}/{_STATE}")
             try:
@@ -142,12 +161,63 @@ class Checkpoints:
                 file.close()
             manifest = Manifest(_FORMAT, self._cluster, index, term, length, digest)
             await self._write_manifest(_NEW, manifest)
-            await self._put_in_place(_NEW, index)
+            folder = await self._put_in_place(_NEW, index)
         except TideError:
             await self._disk.remove_large(_NEW)
             raise
+        self._noted = _Noted(folder, index, store.changed)
         found = await self.found()
         return await self._keep(found[:KEPT])
+
+    async def add_changes(self, store: Store, index: int, term: int) -> bool:
+        """Add to the newest checkpoint what has changed since, as ``make`` copies everything.
+
+        False: that is not known, and nothing was done. TideError: nothing was added.
+        """
+        noted, self._noted = self._noted, None
+        if noted is None or store.changed is not noted.changed:
+            return False
+        keys = store.changed.take()
+        if keys is None or not self._disk.exists(noted.folder):
+            return False
+        header = Header(INCREMENT_FORMAT, self._cluster, noted.until, index, term)
+        path = f"{noted.folder}/{_INCREMENT}{index:020d}"
+        with store.pairs(keys) as pairs:  # no await before this: they are of ``index``
+            await store.check()
+            await write_increment(self._disk, path, header, pairs)
+        self._noted = noted._replace(until=index)
+        return True
+
+    async def restore(self, stores: Stores, checkpoint: Checkpoint, last_index: int) -> Store:
+        """A new working copy with the state of a checkpoint that was verified, and of its
+        increments, but not behind ``last_index``."""
+        increments = await self._increments(checkpoint, last_index)
+        store = await stores.open_copy(checkpoint.state_path, increments)
+        store.changed.take()
+        index = increments[-1].header.index if increments else checkpoint.manifest.index
+        self._noted = _Noted(checkpoint.folder, index, store.changed)
+        return store
+
+    async def _increments(self, checkpoint: Checkpoint, last_index: int) -> list[Increment]:
+        """Those that are good, and continue one another."""
+        found: list[Increment] = []
+        index = checkpoint.manifest.index
+        for name in self._disk.names(checkpoint.folder):
+            if not name.startswith(_INCREMENT) or not name.removeprefix(_INCREMENT).isdecimal():
+                continue
+            path = f"{checkpoint.folder}/{name}"
+            try:
+                increment = await open_increment(self._disk, path)
+                await increment.read(lambda _: None)
+            except TideError as error:
+                log.warning("%s is ignored, and the log is used: %s", path, error)
+                continue
+            header = increment.header
+            is_next = (header.cluster, header.since) == (self._cluster, index)
+            if is_next and header.index <= last_index:
+                found.append(increment)
+                index = header.index
+        return found
 
     async def drop_spare(self) -> int:
         """Keep only the newest good one, to free space. The answer is that of ``make``.

@@ -9,12 +9,17 @@ always in the format of LMDB 0.9, so that all members can read them.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from contextlib import contextmanager
+from typing import Any, TypeVar
 
 import lmdb
 
 from ...fs.errors import Code, TideError
 from ..state.kv import digest_of
+from .changed_keys import ChangedKeys
+from .examined import Examined
+
+T = TypeVar("T")
 
 MAP_BYTES = (1 << 40, 1 << 37, 1 << 34, 1 << 31)
 """The largest size of the state, in address space and not on disk. The first one is taken that the
@@ -23,6 +28,13 @@ machine allows: processes have 2^39 bytes in all on some ARM kernels, less on RI
 COPIES_TRANSACTIONS = lmdb.version(subpatch=True)[3] > 0
 """Whether a copy can be made of a given transaction, which needs py-lmdb's patch."""
 META_PAGES = 2
+BYTES_FOR_A_KEY = 1024
+"""For so many bytes of the state one changed key is noted. With more of them a copy of everything
+costs hardly more."""
+KEYS_NOTED = 500_000
+"""And not more than these, which take some 50 MB."""
+KEYS_COMMITTED = 20_000
+"""So many changes are written at once: each commit writes the pages above them again."""
 PAIRS_AT_ONCE = 128
 """The digest hashes so many without a pause: some 0.3 ms."""
 
@@ -37,6 +49,8 @@ class LmdbKeyValue:
         self._folder = folder
         self._copy: LmdbCopy | None = None
         self._changes: dict[bytes, bytes | None] = {}
+        self.changed = ChangedKeys()
+        """What was committed."""
         self._begin()
 
     def get(self, key: bytes) -> bytes | None:
@@ -63,16 +77,7 @@ class LmdbKeyValue:
         return found
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        with self._transaction.cursor() as cursor:
-            found = cursor.set_range(max(prefix, after)) if prefix or after else cursor.first()
-            if found and after >= prefix and cursor.key() == after and after:
-                found = cursor.next()
-            while found:
-                key, value = cursor.item()
-                if not key.startswith(prefix):
-                    return
-                yield key, value
-                found = cursor.next()
+        return _scan(self._transaction, prefix, after)
 
     def commit(self) -> None:
         """Write everything to the page cache. NO_SPACE or DEVICE_ERROR: try again later.
@@ -86,8 +91,29 @@ class LmdbKeyValue:
         except lmdb.Error as error:
             self._begin_again(error)
             raise _failure(self._folder, error) from None
+        self.changed.add(self._changes, min(KEYS_NOTED, self.used_bytes() // BYTES_FOR_A_KEY))
         self._changes.clear()
         self._begin()
+
+    def update(self, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Set the values of many keys, and commit now and then. None: remove the key."""
+        for key, value in pairs:
+            if value is None:
+                self.delete(key)
+            else:
+                self.put(key, value)
+        if len(self._changes) >= KEYS_COMMITTED:
+            self.commit()
+
+    @contextmanager
+    def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[tuple[bytes, bytes | None]]]:
+        """What these keys have now, in the committed data, whatever is committed later."""
+        with self._env.begin() as reading:
+            yield ((key, reading.get(key)) for key in keys)
+
+    def check(self) -> None:
+        """Sync all that was committed. CORRUPT: see ``_sync``."""
+        _sync(self._env, self._folder)
 
     def used_bytes(self) -> int:
         """The size of the committed data, without the free pages in its file."""
@@ -105,6 +131,15 @@ class LmdbKeyValue:
         transaction. It may run in another thread, and calls ``pause`` there regularly."""
         with self._env.begin(write=False, buffers=False) as reading, reading.cursor() as cursor:
             return reading.get(key), digest_of(_with_pauses(cursor.iternext(), pause))
+
+    def examine(self, look: Callable[[Examined], T], pause: Callable[[], None]) -> T:
+        """The result of ``look`` for what is committed, read in one transaction. It may run in
+        another thread, and calls ``pause`` there regularly.
+
+        Pages that are freed meanwhile are not used again before it ends, so the file may grow."""
+        with self._env.begin(write=False, buffers=False) as reading:
+            rows = int(reading.stat()["entries"])
+            return look(Examined(_Reading(reading), rows, pause))
 
     def close(self) -> None:
         """Close the database without a commit. The thread that opened it must call this.
@@ -133,6 +168,37 @@ class LmdbKeyValue:
             raise _failure(self._folder, cause) from None
 
 
+class _Reading:
+    """A KeyValue in a transaction that only reads."""
+
+    def __init__(self, transaction: Any) -> None:
+        self._transaction = transaction
+        self.get: Callable[[bytes], bytes | None] = transaction.get
+
+    def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return _scan(self._transaction, prefix, after)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        raise AssertionError("this transaction only reads")
+
+    def delete(self, key: bytes) -> bool:
+        raise AssertionError("this transaction only reads")
+
+
+def _scan(transaction: Any, prefix: bytes, after: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """See ``KeyValue``."""
+    with transaction.cursor() as cursor:
+        found = cursor.set_range(max(prefix, after)) if prefix or after else cursor.first()
+        if found and after >= prefix and cursor.key() == after and after:
+            found = cursor.next()
+        while found:
+            key, value = cursor.item()
+            if not key.startswith(prefix):
+                return
+            yield key, value
+            found = cursor.next()
+
+
 class LmdbCopy:
     """What was committed when this was made. It can be written once, also in another thread."""
 
@@ -143,21 +209,12 @@ class LmdbCopy:
         self.forbids_commits = not COPIES_TRANSACTIONS
 
     def check(self) -> None:
-        """Sync all that was committed; afterwards its pages can be dropped from memory and read
-        again. CORRUPT: some pages could not be written, now or since the last time.
-
-        With MDB_NOSYNC the kernel writes pages in its own time, and reports a failure only here. It
-        then treats them as clean, and reads give what the disk had before (``File.sync``).
-        """
+        """Sync all that was committed. CORRUPT: see ``_sync``."""
         try:
-            self._env.sync(True)
-        except lmdb.Error as error:
+            _sync(self._env, self._folder)
+        except TideError:
             self._end()
-            raise TideError(
-                Code.CORRUPT,
-                f"the disk has lost a part of the working copy in {self._folder} ({error}): start"
-                " this server again, it then goes on from its last checkpoint and the log",
-            ) from None
+            raise
 
     def write_to(self, descriptor: int) -> None:
         """Write it into an open file. NO_SPACE or DEVICE_ERROR: the copy is incomplete."""
@@ -174,6 +231,23 @@ class LmdbCopy:
     def _end(self) -> None:
         self._transaction.abort()
         self.forbids_commits = False
+
+
+def _sync(env: lmdb.Environment, folder: str) -> None:
+    """Afterwards the pages can be dropped from memory and read again. CORRUPT: some could not be
+    written, since the last time.
+
+    With MDB_NOSYNC the kernel writes pages in its own time, and reports a failure only here. It
+    then treats them as clean, and reads give what the disk had before (``File.sync``).
+    """
+    try:
+        env.sync(True)
+    except lmdb.Error as error:
+        raise TideError(
+            Code.CORRUPT,
+            f"the disk has lost a part of the working copy in {folder} ({error}): start this server"
+            " again, it then goes on from its last checkpoint and the log",
+        ) from None
 
 
 def _with_pauses(

@@ -185,10 +185,11 @@ class Log:
         """Whether ``prepare`` has something to do."""
         return self._prepared is None
 
-    def segments_behind(self, index: int) -> int:
-        """How many more segments could be removed after a checkpoint of now than after one of
-        ``index``."""
-        return sum(segment.first_index > index + 1 for segment in self._segments)
+    def bytes_behind(self, index: int) -> int:
+        """How much more could be removed after a checkpoint of now than after one of ``index``:
+        whole segments."""
+        count = sum(segment.first_index > index + 1 for segment in self._segments)
+        return count * self._segment_bytes
 
     async def read(self, first: int, last: int, *, bytes_max: int = 4 * MIB) -> list[Record]:
         """Records ``first`` to ``last``, or as many as fit in ``bytes_max``, at least one.

@@ -163,7 +163,7 @@ async def _restore(
         except TideError as error:
             log.warning("the checkpoint in %s is ignored: %s", checkpoint.folder, error)
             continue
-        return await stores.open_copy(checkpoint.state_path)
+        return await checkpoints.restore(stores, checkpoint, oplog.last_index)
     if oplog.first_index > 1:
         raise TideError(
             Code.CORRUPT,

@@ -4,9 +4,16 @@ The log is the truth. A working copy only saves replaying it: it is committed at
 synced, and trusted only until the machine is restarted.
 """
 
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol, TypeVar
 
 from ..state.kv import KeyValue
+from .changed_keys import ChangedKeys
+from .examined import Examined
+from .increment import Increment, Pair
+
+T = TypeVar("T")
 
 
 class StateDigest(NamedTuple):
@@ -21,6 +28,11 @@ class Store(Protocol):
 
     @property
     def kv(self) -> KeyValue: ...
+
+    @property
+    def changed(self) -> ChangedKeys:
+        """The keys that were written, up to the last commit."""
+        ...
 
     def commit(self) -> None:
         """Keep all writes beyond the death of this process. TideError: they are not committed, but
@@ -40,9 +52,23 @@ class Store(Protocol):
         """
         ...
 
+    def pairs(self, keys: Iterable[bytes]) -> AbstractContextManager[Iterator[Pair]]:
+        """The values that these keys have now, in the committed data, whatever is committed
+        later."""
+        ...
+
+    async def check(self) -> None:
+        """CORRUPT as for ``copy_to``. Otherwise all committed data can be read."""
+        ...
+
     async def digest(self) -> StateDigest:
         """The digest of the data committed now, or while this runs. The store can be used
         meanwhile."""
+        ...
+
+    async def examine(self, look: Callable[[Examined], T]) -> T:
+        """The result of ``look`` for the data committed now, which does not change for it. It may
+        run in another thread. The store can be used meanwhile."""
         ...
 
     def close(self) -> None:
@@ -57,9 +83,9 @@ class Stores(Protocol):
         """The existing one, None when there is none that can be trusted."""
         ...
 
-    async def open_copy(self, path: str) -> Store:
-        """A new one with the contents of a file that ``copy_to`` made. It replaces the existing
-        one, which can still be used where it is open."""
+    async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> Store:
+        """A new one with the contents of a file that ``copy_to`` made, and then of the increments.
+        It replaces the existing one, which can still be used where it is open."""
         ...
 
     async def open_empty(self) -> Store:

@@ -4,8 +4,9 @@ paths."""
 import logging
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from typing import TypeVar
 
 import trio
 
@@ -16,6 +17,9 @@ from ...fs.ports.disk import Disk
 from ...fs.ports.disk_real import translate
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
+from .changed_keys import ChangedKeys
+from .examined import Examined
+from .increment import Increment, Pair
 from .kv_lmdb import LmdbCopy, LmdbKeyValue
 from .store import StateDigest
 
@@ -25,6 +29,8 @@ _DATABASE = "database"
 _MARKER = "opened"
 _DOUBTED = "in-doubt"
 _FORMAT = 1
+
+T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -104,6 +110,10 @@ class LmdbStore:
     def kv(self) -> LmdbKeyValue:
         return self._kv
 
+    @property
+    def changed(self) -> ChangedKeys:
+        return self._kv.changed
+
     def commit(self) -> None:
         self._kv.commit()
         self._started()
@@ -116,10 +126,23 @@ class LmdbStore:
         with self._reading(), self._trust.in_doubt():
             await trio.to_thread.run_sync(_copy_to, copy, os.path.join(self._folder, path))
 
+    @contextmanager
+    def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[Pair]]:
+        with self._reading(), self._kv.pairs(keys) as pairs:
+            yield pairs
+
+    async def check(self) -> None:
+        with self._reading(), self._trust.in_doubt():
+            await trio.to_thread.run_sync(self._kv.check)
+
     async def digest(self) -> StateDigest:
         with self._reading():
             totals, digest = await trio.to_thread.run_sync(self._kv.digest, TOTALS, _give_way)
         return StateDigest(applied_index_in(totals), digest)
+
+    async def examine(self, look: Callable[[Examined], T]) -> T:
+        with self._reading():
+            return await trio.to_thread.run_sync(self._kv.examine, look, _give_way_or_end)
 
     def _started(self) -> None:
         if self._starting:
@@ -171,7 +194,7 @@ class LmdbStores:
             log.warning("the working copy is rebuilt: %s", error)
             return None
 
-    async def open_copy(self, path: str) -> LmdbStore:
+    async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> LmdbStore:
         new = await self._begin_new()
         os_path = os.path.join(self._folder, path)
         database = os.path.join(self._folder, new, _DATABASE, "data.mdb")
@@ -180,10 +203,19 @@ class LmdbStores:
         except OSError as error:
             await self._disk.remove_large(new)
             raise translate(error, f"copying {os_path} to", database) from None
-        return self._finish_new(new)
+        kv = self._open(new)
+        try:
+            for increment in increments:
+                await increment.read(kv.update)
+            kv.commit()
+        except BaseException:
+            kv.close()
+            raise
+        return self._finish_new(new, kv)
 
     async def open_empty(self) -> LmdbStore:
-        return self._finish_new(await self._begin_new())
+        new = await self._begin_new()
+        return self._finish_new(new, self._open(new))
 
     async def _begin_new(self) -> str:
         """A folder for a new one. The old one is removed first, to free its space; its files stay
@@ -198,9 +230,8 @@ class LmdbStores:
         self._disk.make_folder(f"{new}/{_DATABASE}")
         return new
 
-    def _finish_new(self, new: str) -> LmdbStore:
-        """Open it, and give it its final name."""
-        kv = self._open(new)
+    def _finish_new(self, new: str, kv: LmdbKeyValue) -> LmdbStore:
+        """Give it its final name."""
         # The marker is written last, so that a half made copy is not trusted after a crash.
         file = self._disk.open(f"{new}/{_MARKER}", create=True)
         try:
@@ -218,6 +249,12 @@ def _give_way() -> None:
     """Called in a thread: let the event loop run. It releases the interpreter's lock at each system
     call, and would otherwise get it back only after ``sys.getswitchinterval()``, 5 ms."""
     trio.from_thread.run_sync(_nothing)
+
+
+def _give_way_or_end() -> None:
+    """The same; Cancelled is raised when nobody waits for the thread any more."""
+    _give_way()
+    trio.from_thread.check_cancelled()
 
 
 def _nothing() -> None:

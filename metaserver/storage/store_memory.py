@@ -1,7 +1,10 @@
 """The working copy in memory, for the simulator: a crash loses it, only its copies stay."""
 
 import struct
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
 
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
@@ -10,12 +13,34 @@ from ..state.keys import TOTALS
 from ..state.kv import digest_of
 from ..state.kv_memory import MemoryKeyValue
 from ..state.tables.catalog import applied_index_in
+from .changed_keys import ChangedKeys
+from .examined import Examined
+from .increment import Increment, Pair, in_blocks
 from .store import StateDigest
 
+T = TypeVar("T")
+
 _LENGTH = struct.Struct("<I")
-_PAIRS_PER_BLOCK = 1_000
 _PAIR_BYTES = 7
 """The overhead of msgpack for a pair, except for very long ones."""
+
+
+class NotedKeyValue:
+    """A KeyValue that notes which keys are written."""
+
+    def __init__(self, kv: MemoryKeyValue, changed: ChangedKeys) -> None:
+        self._kv = kv
+        self._changed = changed
+        self.get = kv.get
+        self.scan = kv.scan
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._changed.add((key,), sys.maxsize)
+        self._kv.put(key, value)
+
+    def delete(self, key: bytes) -> bool:
+        self._changed.add((key,), sys.maxsize)
+        return self._kv.delete(key)
 
 
 class MemoryStore:
@@ -23,10 +48,11 @@ class MemoryStore:
 
     def __init__(self, disk: Disk, kv: MemoryKeyValue) -> None:
         self._disk = disk
-        self._kv = kv
+        self.changed = ChangedKeys()
+        self._kv = NotedKeyValue(kv, self.changed)
 
     @property
-    def kv(self) -> MemoryKeyValue:
+    def kv(self) -> NotedKeyValue:
         return self._kv
 
     def commit(self) -> None:
@@ -37,7 +63,7 @@ class MemoryStore:
 
     async def copy_to(self, path: str) -> None:
         # All pairs first, without an await, so that the copy is consistent.
-        blocks = [pack(pairs) for pairs in _blocks(self._kv)]
+        blocks = [pack(pairs) for pairs in in_blocks(self._kv.scan(b""))]
         file = self._disk.open(path, create=True)
         try:
             file.truncate(0)
@@ -48,12 +74,26 @@ class MemoryStore:
         finally:
             file.close()
 
+    @contextmanager
+    def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[Pair]]:
+        yield iter([(key, self._kv.get(key)) for key in keys])
+
+    async def check(self) -> None:
+        """Memory loses nothing."""
+
     async def digest(self) -> StateDigest:
         # No await: the digest is of one state.
         return StateDigest(applied_index_in(self._kv.get(TOTALS)), digest_of(self._kv.scan(b"")))
 
+    async def examine(self, look: Callable[[Examined], T]) -> T:
+        return look(Examined(self._kv, sum(1 for _ in self._kv.scan(b"")), _go_on))
+
     def close(self) -> None:
         """There is nothing to close."""
+
+
+def _go_on() -> None:
+    """Nobody else runs meanwhile."""
 
 
 class MemoryStores:
@@ -65,7 +105,7 @@ class MemoryStores:
     async def open_trusted(self) -> MemoryStore | None:
         return None
 
-    async def open_copy(self, path: str) -> MemoryStore:
+    async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> MemoryStore:
         file = self._disk.open(path)
         try:
             data = memoryview(await file.read(0, file.size()))
@@ -81,18 +121,9 @@ class MemoryStores:
             for key, value in unpack(data[offset : offset + length]):
                 kv.put(key, value)
             offset += length
+        for increment in increments:
+            await increment.read(kv.update)
         return MemoryStore(self._disk, kv)
 
     async def open_empty(self) -> MemoryStore:
         return MemoryStore(self._disk, MemoryKeyValue())
-
-
-def _blocks(kv: MemoryKeyValue) -> Iterator[list[tuple[bytes, bytes]]]:
-    block: list[tuple[bytes, bytes]] = []
-    for pair in kv.scan(b""):
-        block.append(pair)
-        if len(block) == _PAIRS_PER_BLOCK:
-            yield block
-            block = []
-    if block:
-        yield block

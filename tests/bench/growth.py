@@ -1,6 +1,6 @@
 """How the metaserver's work grows with what is stored, and with how many use it.
 
-    python tests/bench/growth.py [--quick] [--only idle,checkpoints,deletion,sessions]
+    python tests/bench/growth.py [--quick] [--only idle,checkpoints,check,deletion,sessions]
         [--chunks 10000,100000,1000000] [--files 100000,1000000] [--sessions 1000] [--mounts 100]
 
 Files and chunks are synthetic: they are only in the metadata. One row of Markdown for each figure.
@@ -10,12 +10,13 @@ The largest sizes need some minutes, and 2 GB in the folder for temporary files.
 import argparse
 import sys
 
+import growth_check
 import growth_checkpoints
 import growth_deletion
 import growth_idle
 import growth_sessions
 
-PARTS = ("idle", "checkpoints", "deletion", "sessions")
+PARTS = ("idle", "checkpoints", "check", "deletion", "sessions")
 
 
 def numbers(text: str) -> list[int]:
@@ -50,6 +51,7 @@ def main() -> int:
     parts = {
         "idle": lambda: growth_idle.measure(asked.chunks),
         "checkpoints": lambda: growth_checkpoints.measure(asked.files),
+        "check": lambda: growth_check.measure(asked.files),
         "deletion": lambda: growth_deletion.measure(deleted),
         "sessions": lambda: growth_sessions.measure(asked.sessions, asked.mounts),
     }

@@ -41,7 +41,8 @@ async def _checkpoint(folder: str, count: int) -> dict[str, float]:
     _change(store, state, count)
     began, used, written = time.perf_counter(), time.process_time(), _written()
     store.commit()
-    await checkpoints.make(store, 2, 1)
+    if not await checkpoints.add_changes(store, 2, 1):  # most of a small state has changed
+        await checkpoints.make(store, 2, 1)
     found = {
         "took_s": time.perf_counter() - began,
         "cpu_s": time.process_time() - used,

@@ -76,7 +76,7 @@ def kill_leaders(cluster: Stage, load: Load) -> None:
         await _Clock(cluster, load, target, client, kills).run()
 
     try:
-        run_with_client(target.cluster_id, work)
+        run_with_client(target.way, work)
     except BaseExceptionGroup as group:
         _raise_first(group)
     finally:

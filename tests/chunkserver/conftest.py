@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from msgspec.structs import replace
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.chunkserver.node import run_node
 from tidefs.fs.errors import Code, TideError
@@ -14,6 +15,7 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.chunk import (
     Heartbeat,
+    Keys,
     Register,
     Registered,
     ReportBad,
@@ -48,6 +50,9 @@ class Server:
         self.disk = RealDisk(str(self.folder))
         self.capacity: int | None = None
         self.scrub = 0
+        self.network = RealNetwork()
+        self.identity = ""
+        """Of a cluster that only machines with access may use."""
         self.scope: trio.CancelScope | None = None
         self.stopping = trio.Event()
         self.ended = trio.Event()
@@ -64,12 +69,17 @@ class Server:
             journal_segment=Size(5 * MIB),
             scrub=Size(self.scrub),
         )
-        ports = Ports(PatientClock(), RealRandomness(), self.disk, RealNetwork())
+        ports = Ports(PatientClock(), RealRandomness(), self.disk, self.network)
         self.stopping, self.ended = trio.Event(), trio.Event()
 
         async def live(*, task_status: trio.TaskStatus[list[str]]) -> None:
             with trio.CancelScope() as self.scope:
-                await run_node(config, ports, stopping=self.stopping, task_status=task_status)
+                await run_node(
+                    replace(config, identity=self.identity),
+                    ports,
+                    stopping=self.stopping,
+                    task_status=task_status,
+                )
             self.ended.set()
 
         await self.house.nursery.start(live)
@@ -103,6 +113,8 @@ class Metaserver:
         self.leads = True
         self.claimed: int | None = None
         """The term that it tells who asks, when that is another one."""
+        self.keys: Keys | None = None
+        """Of the capabilities."""
         self.asked = 0
         self.asker: Peer | None = None
         self.on_register: Callable[[Peer], None] = lambda peer: None
@@ -118,7 +130,7 @@ class Metaserver:
             self.peers[server] = incoming.peer
             self.reports[server] = {}
             self.complete.discard(server)
-            incoming.reply(Registered(50, self.term))
+            incoming.reply(Registered(50, self.term, self.keys))
             self.on_register(incoming.peer)
         else:
             if isinstance(request, ReportChunks):
@@ -174,10 +186,12 @@ class House:
             serve, self.ports, listener, identity, metaserver.handle, self.nursery
         )
 
-    async def add(self) -> None:
+    async def add(self, **settings: object) -> Server:
         server = Server(self, len(self.servers))
+        vars(server).update(settings)
         self.servers.append(server)
         await server.start()
+        return server
 
     async def client(self, server: Server, role: str = CLIENT) -> Peer:
         hello = Identity(CLUSTER, role, 0 if role == CLIENT else 9).hello()

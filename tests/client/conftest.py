@@ -302,6 +302,7 @@ class FakeMeta:
         await self.recall_others(read_set(cluster.state, request), alone=True)
         cluster.contested -= Counter(inodes if for_all else ())
         reply, content = self.answer(request, b"".join(payload))
+        self.check_unhindered(request, reply)
         if not changes and await self.recall_others(reply_set(reply), alone=True):
             reply, content = self.answer(request, b"".join(payload))
         if self.promised and not changes and reply_set(reply):
@@ -312,6 +313,12 @@ class FakeMeta:
         else:
             await weather.delay()
         return reply, memoryview(content)
+
+    def check_unhindered(self, request, reply):
+        held = [self.cluster.promises.get(inode, {}).items() for inode in reply_set(reply)]
+        is_held = any(alone and other is not self for each in held for other, alone in each)
+        if is_held and getattr(request, "unhindered", False):
+            raise TideError(Code.WOULD_BLOCK, "held")
 
     async def recall_others(self, inodes, *, alone):
         """``alone``: from who has it alone, only. Whether anybody had."""
@@ -361,7 +368,7 @@ class FakeMeta:
             meta.GetAttributes: lambda inode: meta.Node(state.attributes(inode)),
             Claim: lambda inode: meta.Node(state.attributes(inode)),
             meta.ReadLink: lambda inode: meta.Target(state.read_link(inode)),
-            meta.ReadDirectory: state.listing,
+            meta.ReadDirectory: lambda *which: state.listing(*which[:3]),
             meta.ListXattrs: lambda inode: meta.Names(state.xattr_names(inode)),
             meta.GetXattr: lambda *which: meta.Value(state.xattr(*which)),
             names.FindNames: lambda *_: state.find_names(request),
@@ -434,7 +441,7 @@ class FakeMeta:
         attributes = PREALLOCATED if is_preallocated else cluster.state.attributes(request.inode)
         return meta.Layout(attributes, places)
 
-    def report_failure(self, handle, version, servers):
+    def report_failure(self, handle, version, servers, capability):
         cluster = self.cluster
         found = [key for key, reserved in cluster.reserved.items() if reserved == handle]
         for key in found if not servers else ():

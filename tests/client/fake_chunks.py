@@ -62,7 +62,7 @@ class FakeChunks:
         await weather.delay()
         return [piece, bytes(length - len(piece))]
 
-    def start_read(self, place, offset, length):
+    def start_read(self, place, offset, length, version):
         """Sometimes something has to be waited for first."""
         if self.cluster.weather.random.random() < 0.3:
             return None

@@ -89,6 +89,8 @@ class Fake:
         self._world = world
         self._identity = Identity(cluster, role, server)
         self._network: HostNetwork | None = None
+        self.refuses: TideError | None = None
+        """What everybody gets who connects, if that is not None."""
         self._peers: list[Peer] = []
         self._scope = trio.CancelScope()
 
@@ -107,9 +109,12 @@ class Fake:
     async def _serve(self, ports: Ports, listener: Any) -> None:
         with self._scope:
             async with trio.open_nursery() as nursery:
-                await serve(
-                    ports, listener, self._identity, self.handle, nursery, self._peers.append
-                )
+                await serve(ports, listener, self._identity, self.handle, nursery, self._opened)
+
+    def _opened(self, peer: Peer) -> None:
+        if self.refuses is not None:
+            raise self.refuses
+        self._peers.append(peer)
 
     def stop(self) -> None:
         """As kill -9."""

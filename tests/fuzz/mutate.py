@@ -2,9 +2,21 @@
 
 import random
 
+from tidefs.fs.codec import checksum, pack
+from tidefs.fs.rpc.frames import MAGIC, PREFIX
+
 INTERESTING = (0, 1, 2, 7, 8, 39, 40, 127, 128, 255, 4096, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0x80000000,
                0xFFFFFFFF, (1 << 63) - 1, 1 << 63, (1 << 64) - 1)  # fmt: skip
+DEEP = b"\x91" * 1000 + b"\x01"
+"""A list in a list, and so on; msgpack packs no such thing, but unpacks it."""
+VALUES = (
+    *map(pack, (None, True, -1, 1.5, b"bytes", "text", [], {"key": 1}, "long" * 3000)),
+    *map(pack, INTERESTING),
+    DEEP,
+)
 LENGTH_MAX = 1 << 14
+LENGTH_REPAIRED = 0.7
+"""How often a message is made to agree with its own length or checksum: so it gets further in."""
 
 
 class Mutator:
@@ -58,3 +70,33 @@ class Mutator:
     def _join(self, data: bytearray) -> None:
         other = self._numbers.choice(self._seeds)
         data[self._place(data) :] = other[self._numbers.randrange(len(other) + 1) :]
+
+
+def next_frame(frames: Mutator, numbers: random.Random) -> bytes:
+    """A damaged frame, or a whole one with any values as its header."""
+    if numbers.random() < 0.1:
+        count = numbers.randrange(8)
+        return frame_of(pack(numbers.randrange(8)), *(numbers.choice(VALUES) for _ in range(count)))
+    frame = frames.next()
+    return as_frame(frame) if numbers.random() < LENGTH_REPAIRED else frame
+
+
+def frame_of(*values: bytes) -> bytes:
+    """A frame with these packed values as its header."""
+    return as_frame(bytes(PREFIX.size) + bytes((0x90 | len(values),)) + b"".join(values))
+
+
+def as_frame(message: bytes) -> bytes:
+    """With a prefix that fits what follows it."""
+    body = message[PREFIX.size :]
+    payload_bytes = min(int.from_bytes(message[8:12], "big"), len(body)) if len(message) > 12 else 0
+    header_bytes = len(body) - payload_bytes
+    digest = checksum(body, header_bytes << 32 | payload_bytes)
+    return PREFIX.pack(MAGIC, header_bytes, payload_bytes, digest) + body
+
+
+def as_client_hello(message: bytes) -> bytes:
+    """As one record of TLS, with the lengths of the record and of the handshake message in it."""
+    body = message[9:]
+    start = b"\x16\x03\x03" + (4 + len(body)).to_bytes(2, "big")
+    return start + b"\x01" + len(body).to_bytes(3, "big") + body

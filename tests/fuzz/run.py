@@ -1,8 +1,8 @@
-"""Feeds decoders with damaged messages and watches for crashes, hangs and growing memory.
+"""Feeds decoders and servers with damaged messages: no crash, no hang, no growing memory.
 
     python tests/fuzz/run.py --messages 1000000 [--seed 1] [--target frames]
 
-Every third message goes to each target. Fails at the first exception that is not the target's own,
+The targets share the messages evenly. Fails at the first exception that is not the target's own,
 at a message that takes a second, and when memory grows between the first tenth and the end.
 """
 
@@ -15,7 +15,9 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+import trio
 from tidefs.tests.fuzz.targets import TARGETS, Target
+from trio.testing import MockClock
 
 HANG_S = 1.0
 GROWTH_MAX_BYTES = 16 << 20
@@ -23,7 +25,7 @@ PAGE_BYTES = resource.getpagesize()
 
 
 class Finding(Exception):  # noqa: N818 - it is what was looked for
-    """Something is wrong with a decoder."""
+    """Something is wrong with a target."""
 
 
 class Figures(NamedTuple):
@@ -44,12 +46,12 @@ def resident_bytes() -> int:
 def fuzz(name: str, count: int, seed: int) -> Figures:
     """Feed one target with so many messages. Finding. A hang ends the process."""
     try:
-        return _fuzz(name, count, seed)
+        return trio.run(_fuzz, name, count, seed, clock=MockClock(autojump_threshold=0))
     finally:
         faulthandler.cancel_dump_traceback_later()
 
 
-def _fuzz(name: str, count: int, seed: int) -> Figures:
+async def _fuzz(name: str, count: int, seed: int) -> Figures:
     target: Target = TARGETS[name](random.Random(f"{seed} {name}"))
     good, slowest_s, warm_bytes = 0, 0.0, resident_bytes()
     began = time.perf_counter()
@@ -59,7 +61,7 @@ def _fuzz(name: str, count: int, seed: int) -> Figures:
         faulthandler.dump_traceback_later(10 * HANG_S, exit=True)
         before = time.process_time()
         try:
-            good += target.feed()
+            good += await target.feed()
         except Exception as error:
             raise Finding(f"{name}, message {number}: {target.last.hex()}") from error
         took_s = time.process_time() - before
@@ -80,7 +82,7 @@ def main() -> None:
     parser.add_argument("--target", choices=TARGETS)
     options = parser.parse_args()
     names = [options.target] if options.target else list(TARGETS)
-    sys.stdout.write("| decoder | messages | good | slowest ms | growth KiB | took s |\n")
+    sys.stdout.write("| target | messages | good | slowest ms | growth KiB | took s |\n")
     sys.stdout.write("|---|---:|---:|---:|---:|---:|\n")
     for name in names:
         seen = fuzz(name, -(-options.messages // len(names)), options.seed)

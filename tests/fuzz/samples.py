@@ -1,18 +1,29 @@
 """One valid example of every message there is: what a fuzzer begins with."""
 
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Any
 
 import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.fs import messages
-from tidefs.fs.messages.base import Message
+from tidefs.fs.messages.base import METHODS, Message, Notice, reply_type
+from tidefs.fs.rpc.connection import ERROR, HELLO, NOTICE, REFUSAL, REPLY, REQUEST, WELCOME
+from tidefs.fs.rpc.frames import encode
+from tidefs.fs.rpc.handshake import Identity, welcome
 
 for module in iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{module.name}")
+
+SERVER = Identity("sea", "chunkserver", 7)
+CLIENT = Identity("sea", "client", 0)
 
 
 def message_types(base: type[Message] = Message) -> Iterator[type[Message]]:
@@ -106,3 +117,76 @@ def kernel_messages() -> list[bytes]:
     """A valid request of each kind that is decoded, and one that is not known."""
     known = [kernel_message(opcode, body) for opcode, body in BODIES.items()]
     return [*known, kernel_message(4095, b"what is this")]
+
+
+def frames() -> list[bytes]:
+    """A valid frame of each kind, for each method."""
+    heads: list[tuple[object, ...]] = [
+        (HELLO, CLIENT.hello()),
+        (WELCOME, welcome(SERVER, CLIENT.hello())),
+        (REFUSAL, 7, "words"),
+        (ERROR, 1, 7, "words", 0),
+    ]
+    number = 0
+    for method, kind in METHODS.items():
+        if issubclass(kind, Notice):
+            heads.append((NOTICE, method, sample(kind)))
+        else:
+            number += 1
+            heads.append((REQUEST, number, method, 1000, sample(kind)))
+            heads.append((REQUEST, number, method, 1000, sample(kind), 1, 2, 3))
+            heads.append((REPLY, number, sample(reply_type(kind))))
+    return [b"".join(encode(head, payload)) for head in heads for payload in ([], [b"x" * 300])]
+
+
+def keys_and_certificates() -> list[bytes]:
+    """In DER, the same each time."""
+    name = x509.Name([])
+    key = Ed25519PrivateKey.from_private_bytes(bytes(32))
+    since, until = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, since, until)
+    curve = ec.derive_private_key(1, ec.SECP256R1())
+    form = PublicFormat.SubjectPublicKeyInfo
+    return [
+        certificate.sign(key, None).public_bytes(Encoding.DER),
+        *(one.public_key().public_bytes(Encoding.DER, form) for one in (key, curve)),
+    ]
+
+
+def greetings() -> list[bytes]:
+    """What may come first from who connects: TLS 1.3 (RFC 8446), alone and with what follows it, an
+    alert, a frame without TLS, and another protocol."""
+    hello = tls_record(HANDSHAKE, b"\x01" + _counted(3, _client_hello()))
+    finished = tls_record(CHANGE_CIPHER, b"\x01") + tls_record(ENCRYPTED, b"\xa5" * 58)
+    alert = tls_record(ALERT, b"\x02\x28")
+    plain = b"".join(encode((HELLO, CLIENT.hello())))
+    return [hello, hello + finished, hello + alert, alert, plain, b"GET / HTTP/1.1\r\n\r\n"]
+
+
+CHANGE_CIPHER, ALERT, HANDSHAKE, ENCRYPTED = 20, 21, 22, 23
+
+
+def tls_record(kind: int, content: bytes) -> bytes:
+    """One record, not encrypted."""
+    return bytes((kind, 3, 3)) + _counted(2, content)
+
+
+def _counted(size: int, content: bytes) -> bytes:
+    """With its length in front of it, as a number of ``size`` bytes."""
+    return len(content).to_bytes(size, "big") + content
+
+
+def _client_hello() -> bytes:
+    """The least that a server agrees to: one cipher, one curve, one kind of signature."""
+    share = b"\x00\x1d" + _counted(2, b"\x09" + bytes(31))  # of x25519
+    extensions = {
+        10: _counted(2, b"\x00\x1d"),  # supported_groups
+        13: _counted(2, b"\x04\x03"),  # signature_algorithms
+        43: _counted(1, b"\x03\x04"),  # supported_versions
+        51: _counted(2, share),  # key_share
+    }
+    listed = b"".join(kind.to_bytes(2, "big") + _counted(2, it) for kind, it in extensions.items())
+    suites, no_compression = _counted(2, b"\x13\x01"), _counted(1, b"\0")
+    return (
+        b"\x03\x03" + bytes(32) + _counted(1, b"") + suites + no_compression + _counted(2, listed)
+    )

@@ -1,42 +1,40 @@
 """What is fuzzed: each target takes one damaged message, and may raise only its own error."""
 
 import random
-from functools import cache
+from base64 import encodebytes
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any, Protocol
 
 from tidefs.client.fuse.protocol.negotiation import MESSAGE_MAX_BYTES, DisagreementError, agree
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.requests import OPCODE, MalformedRequestError, decode
-from tidefs.fs.codec import checksum, pack
 from tidefs.fs.codec import decode as decode_message
+from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.base import METHODS, Notice, Request, reply_type
-from tidefs.fs.rpc.connection import (
-    ERROR,
-    HELLO,
-    NOTICE,
-    REFUSAL,
-    REPLY,
-    REQUEST,
-    WELCOME,
-    Connection,
+from tidefs.fs.messages.base import METHODS, Notice, Request
+from tidefs.fs.ports.network import Speaker
+from tidefs.fs.rpc.connection import HELLO, WELCOME, Connection
+from tidefs.fs.rpc.frames import EMPTY, Frame, FrameReader
+from tidefs.fs.rpc.handshake import welcome
+from tidefs.fs.tls.certificates import fingerprint, issue, new_authority
+from tidefs.tests.fuzz.callers import Greetings, SecuredFrames
+from tidefs.tests.fuzz.mutate import LENGTH_REPAIRED, Mutator, next_frame
+from tidefs.tests.fuzz.samples import (
+    CLIENT,
+    SERVER,
+    frames,
+    kernel_messages,
+    keys_and_certificates,
+    message_types,
+    sample,
 )
-from tidefs.fs.rpc.frames import EMPTY, MAGIC, PREFIX, Frame, FrameReader, encode
-from tidefs.fs.rpc.handshake import Identity, welcome
-from tidefs.tests.fuzz.mutate import Mutator
-from tidefs.tests.fuzz.samples import kernel_messages, message_types, sample
-
-LENGTH_REPAIRED = 0.7
-"""How often a message is made to agree with its own length or checksum: so it gets further in."""
-
-SERVER = Identity("sea", "chunkserver", 7)
-CLIENT = Identity("sea", "client", 0)
 
 
 class Target(Protocol):
-    """One decoder."""
+    """One decoder, or one server."""
 
-    def feed(self) -> bool:
+    async def feed(self) -> bool:
         """Take one message; whether it was good. Any exception that comes out is a bug."""
         ...
 
@@ -55,7 +53,7 @@ class KernelRequests:
         self._buffer = memoryview(bytearray(b"\xa5" * MESSAGE_MAX_BYTES))
         self.last = b""
 
-    def feed(self) -> bool:
+    async def feed(self) -> bool:
         message = self._mutator.next()
         if self._numbers.random() < LENGTH_REPAIRED:
             message = len(message).to_bytes(4, "little") + message[4:]
@@ -75,16 +73,13 @@ class Frames:
 
     def __init__(self, numbers: random.Random) -> None:
         self._numbers = numbers
-        self._mutator = Mutator(_frames(), numbers)
+        self._mutator = Mutator(frames(), numbers)
         self.last = b""
         self._reader = FrameReader()
         self._ends = _opened()
 
-    def feed(self) -> bool:
-        message = self._mutator.next()
-        if self._numbers.random() < LENGTH_REPAIRED:
-            message = _repaired(message)
-        self.last = message
+    async def feed(self) -> bool:
+        self.last = message = next_frame(self._mutator, self._numbers)
         try:
             self._receive(message)
             if self._numbers.random() < 0.2:
@@ -131,44 +126,15 @@ def _opened() -> tuple[Connection, Connection]:
     return answers, asks
 
 
-@cache
-def _requests() -> list[Request[Any]]:
-    """One of each method, numbered as in ``_frames``, as many as may be in flight."""
-    kinds = [kind for kind in METHODS.values() if not issubclass(kind, Notice)]
-    return [sample(kind) for kind in kinds[: SERVER.credits]]
-
-
 def _fields(message: object) -> list[object]:
     return [getattr(message, name) for name in message.__struct_fields__]  # type: ignore[attr-defined]
 
 
-def _frames() -> list[bytes]:
-    """A valid frame of each kind, for each method."""
-    heads: list[tuple[object, ...]] = [
-        (HELLO, CLIENT.hello()),
-        (WELCOME, welcome(SERVER, CLIENT.hello())),
-        (REFUSAL, 7, "words"),
-        (ERROR, 1, 7, "words", 0),
-    ]
-    number = 0
-    for method, kind in METHODS.items():
-        if issubclass(kind, Notice):
-            heads.append((NOTICE, method, sample(kind)))
-        else:
-            number += 1
-            heads.append((REQUEST, number, method, 1000, sample(kind)))
-            heads.append((REQUEST, number, method, 1000, sample(kind), 1, 2, 3))
-            heads.append((REPLY, number, sample(reply_type(kind))))
-    return [b"".join(encode(head, payload)) for head in heads for payload in ([], [b"x" * 300])]
-
-
-def _repaired(message: bytes) -> bytes:
-    """With a prefix that fits what follows it."""
-    body = message[PREFIX.size :]
-    payload_bytes = min(int.from_bytes(message[8:12], "big"), len(body)) if len(message) > 12 else 0
-    header_bytes = len(body) - payload_bytes
-    digest = checksum(body, header_bytes << 32 | payload_bytes)
-    return PREFIX.pack(MAGIC, header_bytes, payload_bytes, digest) + body
+@cache
+def _requests() -> list[Request[Any]]:
+    """One of each method, numbered as in ``frames``, as many as may be in flight."""
+    kinds = [kind for kind in METHODS.values() if not issubclass(kind, Notice)]
+    return [sample(kind) for kind in kinds[: SERVER.credits]]
 
 
 class Messages:
@@ -180,7 +146,7 @@ class Messages:
         self._mutator = Mutator([seed for _, seed in self._seeds], numbers)
         self.last = b""
 
-    def feed(self) -> bool:
+    async def feed(self) -> bool:
         kind, seed = self._numbers.choice(self._seeds)
         self.last = message = self._mutator.next(seed)
         try:
@@ -190,4 +156,38 @@ class Messages:
         return True
 
 
-TARGETS = {"kernel requests": KernelRequests, "frames": Frames, "messages": Messages}
+class Certificates:
+    """fs/tls: what a machine without an identity sends for one, and what it is sent."""
+
+    def __init__(self, numbers: random.Random) -> None:
+        self._numbers = numbers
+        self._mutator = Mutator(keys_and_certificates(), numbers)
+        self._authority = new_authority(SERVER.cluster)
+        self.last = b""
+
+    async def feed(self) -> bool:
+        kind = self._numbers.choice((b"CERTIFICATE", b"PUBLIC KEY"))
+        content = encodebytes(self._mutator.next())
+        self.last = b"-----BEGIN %b-----\n%b-----END %b-----\n" % (kind, content, kind)
+        try:
+            if kind == b"CERTIFICATE":
+                fingerprint(self.last)
+            else:
+                issue(self._authority, Speaker(SERVER.cluster, CLIENT.role, 1), self.last)
+        except TideError:
+            return False
+        return True
+
+
+OF_DECODERS: dict[str, Callable[[random.Random], Target]] = {
+    "kernel requests": KernelRequests,
+    "frames": Frames,
+    "messages": Messages,
+    "certificates": Certificates,
+}
+OF_SERVERS: dict[str, Callable[[random.Random], Target]] = {
+    "greetings to a server": Greetings,
+    "frames of a stranger": partial(SecuredFrames, has_access=False),
+    "frames of a client": partial(SecuredFrames, has_access=True),
+}
+TARGETS = {**OF_DECODERS, **OF_SERVERS}

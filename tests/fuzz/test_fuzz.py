@@ -7,14 +7,21 @@ from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.requests import DECODERS, MalformedRequestError, decode
 from tidefs.tests.fuzz.run import Finding, fuzz
 from tidefs.tests.fuzz.samples import BODIES, kernel_message
-from tidefs.tests.fuzz.targets import TARGETS
+from tidefs.tests.fuzz.targets import OF_DECODERS, OF_SERVERS, TARGETS
 
 
-@pytest.mark.parametrize("name", TARGETS)
+@pytest.mark.parametrize("name", OF_DECODERS)
 def test_damaged_messages_end_in_an_error_of_their_own(name):
     figures = fuzz(name, 4000, seed=1)
     assert figures.good > 100, "some go through"
     assert figures.messages - figures.good > 1000
+
+
+@pytest.mark.parametrize("name", OF_SERVERS)
+def test_damaged_messages_hurt_no_server(name):
+    figures = fuzz(name, 150, seed=1)
+    assert figures.good > 10, "some go through"
+    assert figures.messages - figures.good > 50
 
 
 def test_a_finding_names_the_message(monkeypatch):
@@ -22,7 +29,7 @@ def test_a_finding_names_the_message(monkeypatch):
         def __init__(self, numbers: random.Random) -> None:
             self.last = b"bad"
 
-        def feed(self) -> bool:
+        async def feed(self) -> bool:
             raise IndexError
 
     monkeypatch.setitem(TARGETS, "broken", Broken)

@@ -4,7 +4,7 @@ import trio
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.randomness import RealRandomness
-from tidefs.fs.process.config import Size
+from tidefs.fs.process.config import Duration, Size
 from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.replication.start import start_driver
@@ -42,6 +42,7 @@ def config_of(server: int, **options) -> MetaserverConfig:
         server=server,
         data="data",
         listen=["unix:/nowhere"],
+        trash=Duration(0),
         **options,
     )
 

@@ -36,6 +36,8 @@ class Metaserver:
         self.address = f"unix:{folder}/meta.sock"
         self.nursery = nursery
         self.disk = FakeDisk()
+        self.access = None
+        """The files of a cluster that only machines with access may use."""
         self.config = MetaserverConfig(
             **{
                 "cluster": CLUSTER,
@@ -46,6 +48,7 @@ class Metaserver:
                 "heartbeat": Duration(50),
                 "chunkserver_dead": Duration(300),
                 "repair_after": Duration(300),
+                "trash": Duration(0),
                 "log_segment": Size(64 * 1024),
                 **options,
             }
@@ -66,7 +69,8 @@ class Metaserver:
         self._scope = trio.CancelScope()
         self._stopped = trio.Event()
         with self._scope:
-            await run_node(self.config, ports, MemoryStores(self.disk), task_status=task_status)
+            stores = MemoryStores(self.disk)
+            await run_node(self.config, ports, stores, self.access, task_status=task_status)
         self._stopped.set()
 
     def ports(self):
@@ -79,11 +83,10 @@ class Metaserver:
         await self._stopped.wait()
         self.disk = disk
 
-    async def connect(self, handler=no_requests):
+    async def connect(self, handler=no_requests, role="client", server=0):
         """A connection without a session."""
-        return await connect(
-            self.ports(), self.address, Identity("", "client", 0).hello(), handler, self.nursery
-        )
+        hello = Identity("", role, server).hello()
+        return await connect(self.ports(), self.address, hello, handler, self.nursery)
 
     async def client(self):
         client = Client(self)
@@ -142,8 +145,11 @@ class FakeReplica:
 class FakeChunkserver:
     """Answers as a chunkserver would, without bytes."""
 
-    def __init__(self, server: Metaserver, number: int, host: str = ""):
+    def __init__(
+        self, server: Metaserver, number: int, host: str = "", labels: tuple[str, ...] = ()
+    ):
         self.server = server
+        self.labels = labels
         self.number = number
         self.place = ServerPlace(number, host or f"host{number}", [f"unix:/nowhere/{number}"])
         self.free_bytes = 10 * GIB
@@ -161,7 +167,8 @@ class FakeChunkserver:
         self.peer = await connect(
             self.server.ports(), self.server.address, hello, self._handle, self.server.nursery
         )
-        await self.peer.call(chunk.Register(self.place, 1, 20 * GIB, self.free_bytes))
+        request = chunk.Register(self.place, 1, 20 * GIB, self.free_bytes, self.labels)
+        await self.peer.call(request)
         if report:
             await self.report()
         self.server.nursery.start_soon(self._keep_beating, self.peer)
@@ -223,7 +230,7 @@ class FakeChunkserver:
             assert request.sources
             self.chunks[request.handle] = FakeReplica(request.version)
         else:
-            raise AssertionError(request)
+            assert isinstance(request, chunk.FetchAhead), request
         if type(request) in self.unheard:
             raise TideError(Code.DISCONNECTED, "told to be unheard")
         incoming.reply(Done())

@@ -1,5 +1,7 @@
 """A group of metaservers at work: elected, served, killed, replaced; nothing promised is lost."""
 
+import itertools
+
 import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
@@ -118,15 +120,20 @@ async def test_who_was_away_for_long_gets_a_snapshot(tmp_path, nursery):
     await group.start()
     client = await group.client()
     away = group.others(await group.leader())[0]
+    known = (await away.status()).commit_index
     await away.stop()
-    for number in range(400):
-        await client.create(f"f{number}")
-    leader = await group.leader()
-    assert (await leader.status()).first_index > 100
+    names, leader = itertools.count(), await group.leader()
+
+    async def log_is_cut_off():
+        for _ in range(50):
+            await client.create(f"f{next(names)}")
+        return (await leader.status()).first_index > known + 1
+
+    await eventually(log_is_cut_off)
     await away.start()
     await group.agree()
     status = await away.status()
-    assert status.first_index > 100
+    assert status.first_index > known
     assert status.snapshot_ns > 0
     assert dict((await away.tell(raft.GetMetrics())).values)["snapshots_installed_total"] >= 1
     assert dict((await leader.tell(raft.GetMetrics())).values)["snapshots_sent_total"] >= 1

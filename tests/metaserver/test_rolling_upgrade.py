@@ -94,7 +94,7 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
         group.kill(upgraded)
         group.old.discard(upgraded)
         await group.start(upgraded)
-    await until(lambda: any(group.says(one, "the cluster is at version 1") for one in SERVERS))
+    await until(lambda: any(group.says(one, "the cluster is at version 2") for one in SERVERS))
     await work("after")
 
     group.kill(1)

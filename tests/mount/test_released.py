@@ -55,7 +55,7 @@ def described(path):
 
 
 @pytest.mark.parametrize("archive", RELEASED, ids=lambda path: path.name.split(".")[0])
-def test_a_folder_of_an_earlier_release_opens_whole(archive, stage):
+def test_a_folder_of_an_earlier_release_opens_whole(archive, stage, wait_until):
     with tarfile.open(archive) as packed:
         packed.extractall(stage, **AS_DATA)
     expected = json.loads((stage / "expected.json").read_text())["files"]
@@ -64,6 +64,7 @@ def test_a_folder_of_an_earlier_release_opens_whole(archive, stage):
 
     mount = cluster.mount()
     assert shown(mount) == expected
+    cluster.call("snapshot", "create", mount, "before")
 
     (mount / "a" / "f70000").write_bytes(b"changed" * 10_000)
     (mount / "日本" / "new").write_bytes(b"new" * 10_000)
@@ -71,6 +72,15 @@ def test_a_folder_of_an_earlier_release_opens_whole(archive, stage):
     cluster.umount(mount)
     cluster.down()
     cluster.up()
-    after = shown(cluster.mount())
+    mount = cluster.mount()
+    after = shown(mount)
     assert after.keys() == expected.keys() - {"a/f1"} | {"日本/new"}
     assert after["a/f70000"]["size"] == 70_000
+    # A snapshot ends where another volume begins.
+    within = {path: facts for path, facts in expected.items() if "projects/" not in path}
+    assert shown(mount / ".snapshots" / "before") == within
+
+    (mount / "日本" / "new").unlink()
+    wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
+    (found,) = mount.glob(".trash/*/日本/new")
+    assert found.read_bytes() == b"new" * 10_000

@@ -1,4 +1,5 @@
-"""The administrator: changes who belongs to the group of metaservers, while everything goes on.
+"""The administrator: changes who belongs to the group of metaservers, and has one chunkserver after
+the other emptied, while everything goes on.
 
 It does what the cluster commands do, one thing at a time: finds the leader from any member, asks
 it, and asks again until it hears that it was done. Whatever it asks for is within the rules, so
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Request
+from tidefs.fs.messages.chunkservers import DrainChunkservers
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.fs.ports import Ports
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 MEMBERS_MOST = 5
 ASK_TIMEOUT_MS = 8_000
 PAUSE_S = 0.3
+DRAINS = 10
+DRAINED_MAX_S = 6.0
 REFUSED_AT_START_S = 2.0
 LINGER_MAX_S = 3.0
 """A member that was removed goes on running for a while, and must not disturb."""
@@ -49,6 +53,10 @@ class Admin(Process):
         super().__init__(cluster, "admin")
         self._make_member = make_member
         self._random = random.Random(f"{cluster.seed} admin")
+        self._chance = random.Random(f"{cluster.seed} drains")
+        founders = cluster.metaservers
+        self._known_by_all = founders[0] if len(founders) == 1 else None
+        """A mount that has been cut off since its start knows nobody else."""
         self._next_id = 1 + max(member.place.server for member in cluster.metaservers)
         self._asked = trio.Event()
         self._idle = trio.Event()
@@ -64,6 +72,8 @@ class Admin(Process):
 
         async def life() -> None:
             async with trio.open_nursery() as nursery:
+                if self.cluster.chunkservers:
+                    nursery.start_soon(self._empty_chunkservers, ports, nursery)
                 await self._work(ports, nursery)
 
         self.cluster.nursery.start_soon(self.live, scope, life)
@@ -117,7 +127,7 @@ class Admin(Process):
             # Not of the only one: who was cut off just then would know nobody any more.
             ways += [(1, 1, False), (1, 1, True), (0, 0, False), (0, 0, False)]
         add, remove, lose = self._random.choice(ways)
-        old = self._random.sample(members, remove)
+        old = self._random.sample([one for one in members if one is not self._known_by_all], remove)
         if not add and not remove:
             await self._transfer(ports, nursery, self._random.choice([None, *members]))
             return
@@ -136,10 +146,24 @@ class Admin(Process):
         await trio.sleep(KNOWN_AFTER_S)
 
     async def _transfer(self, ports: Ports, nursery: trio.Nursery, member: Server | None) -> None:
-        """Tried once: it may not be possible now, and nothing depends on it."""
         request = TransferLeadership(member.place.server if member else 0)
         self._doing = repr(request)
-        self._note(self._doing)
+        await self._try(ports, nursery, request)
+
+    async def _empty_chunkservers(self, ports: Ports, nursery: trio.Nursery) -> None:
+        """With as many as there are copies that is refused."""
+        drained: list[int] = []
+        for _ in range(DRAINS):
+            await trio.sleep(self._chance.uniform(0, DRAINED_MAX_S))
+            await self._try(ports, nursery, DrainChunkservers(drained, undo=True))
+            drained = [self._chance.choice(self.cluster.chunkservers).place.server]
+            await self._try(ports, nursery, DrainChunkservers(drained))
+        every = [server.place.server for server in self.cluster.chunkservers]
+        await self._until_done(ports, nursery, DrainChunkservers(every, undo=True))
+
+    async def _try(self, ports: Ports, nursery: trio.Nursery, request: Request[Any]) -> None:
+        """Once: it may not be possible now, and nothing depends on it."""
+        self._note(repr(request))
         for address in self._addresses():
             try:
                 await self._call(ports, nursery, address, request)

@@ -96,7 +96,7 @@ class Journal:
                 raise ViolationError(f"{self.path}: those of {who} are in another order: {order}")
         unknown = [self._lengths[one] for one in self._lengths.keys() - times.keys() - self._gone]
         for hole in HOLE.finditer(data):
-            if hole.end() - hole.start() > max(unknown, default=0):  # more than one that was lost
+            if hole.end() - hole.start() > sum(unknown):  # power cuts take neighbours together
                 raise ViolationError(f"{self.path}: a hole at {hole.start()}, which nobody made")
         lost = sum(unknown)
         if rest > lost:

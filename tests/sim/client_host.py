@@ -84,7 +84,7 @@ class ClientHost(Process):
         self._died_at_s = 0.0
         self.lost_power = False
         """Whether its last life has ended so."""
-        self.when_power_is_lost: list[Callable[[], None]] = []
+        self.when_it_dies: list[Callable[[], None]] = []
         """Called for applications that have ended here."""
         self.applications: list[Application] = []
         self.mounted = False
@@ -143,9 +143,8 @@ class ClientHost(Process):
         self.mounted = False
         for application in self.applications:
             application.worker.client_died()
-        if machine:
-            for tell in self.when_power_is_lost:
-                tell()
+        for tell in self.when_it_dies:
+            tell()
         chance = self.cluster.random
         delay_s = chance.choice(RESTARTS_S) if self._goes_on else RESTART_AFTER_S
         self.cluster.postman.after(delay_s, self.start)

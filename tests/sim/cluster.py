@@ -32,6 +32,7 @@ from .wire import frames, split
 
 if TYPE_CHECKING:
     from tidefs.client.client import Client
+    from tidefs.client.disconnected.connectivity import State
 
     from .admin import Admin
     from .callers import Caller
@@ -82,6 +83,8 @@ class Cluster:
         self.callers: list[Caller] = []
         self.mounts: dict[str, Client] = {}
         """Those that work without servers, by host, in their newest life."""
+        self.states: list[tuple[float, str, State]] = []
+        """When which of them got into which state."""
         self.admin: Admin
         nursery.start_soon(self.postman.run_forever)
 

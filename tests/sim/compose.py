@@ -35,6 +35,7 @@ from .admin import Admin
 from .callers import Metaservers, Mount
 from .client_host import MountLife
 from .cluster import Cluster, Lies, Server
+from .disconnection import note_states
 from .group_watch import GroupWatch
 from .kept_stores import Kept, KeptStores
 from .kernel_pages import paged
@@ -132,6 +133,7 @@ def metaserver_config(
         replicas=options.replicas,
         repair_after=Duration(8_000),
         garbage_grace=Duration(GARBAGE_GRACE_MS),
+        trash=Duration(0),
         checkpoint_entries=options.checkpoint_entries,
         log_segment=Size(options.log_segment_bytes),
     )
@@ -167,6 +169,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             )
             if client.disconnection is not None:
                 cluster.mounts[host] = client
+                note_states(cluster, host, client.disconnection)
             if lies.close_publishes_late:
                 _publish_late(client.vfs, nursery)
             with cluster.watch.locks.connected(

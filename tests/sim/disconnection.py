@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.disconnected.conflicts import Conflict
+from tidefs.client.disconnected.conflicts import Conflict, Kind
 from tidefs.client.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.errors import TideError
@@ -17,6 +17,8 @@ from .snapshot import Seen, Snapshot
 from .user import User, as_text
 
 LOOK_AGAIN_S = 0.5
+OF_REMOVED = (Kind.UPDATE_REMOVE, Kind.UPDATE_UPDATE)
+"""The conflicts of a file that was removed, or replaced."""
 KEPT = re.compile(r"(?<!\S)aside/[\w.-]*\w")
 """A file in the folder of the cache, in a text for people."""
 
@@ -26,6 +28,19 @@ def disconnections(cluster: Cluster) -> Iterator[tuple[str, Disconnection]]:
     for host, mount in cluster.mounts.items():
         if mount.disconnection is not None:
             yield host, mount.disconnection
+
+
+def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> None:
+    """Note from now on when a mount gets into another state."""
+    connectivity = disconnection.servers.connectivity
+    enter = connectivity.enter
+
+    def noted(state: State, now_ns: int) -> None:
+        enter(state, now_ns)
+        cluster.states.append((trio.current_time(), host, state))
+
+    cluster.states.append((trio.current_time(), host, connectivity.state))
+    connectivity.enter = noted
 
 
 async def all_sent(cluster: Cluster) -> None:
@@ -57,6 +72,14 @@ def is_behind(cluster: Cluster, host: str) -> bool:
         is_asking = not mount.disconnection.local.log or bool(journal._changed)
     is_learning = not servers.emulates and bool(journal._changed)  # it died in the write
     return is_asking or bool(servers._replies) or is_learning
+
+
+def died_taking_over(disconnection: Disconnection | None) -> bool:
+    """Whether a mount was killed in the write that stores its changes, when it began to work
+    without servers."""
+    if disconnection is None or disconnection.servers.emulates:
+        return False
+    return bool(disconnection.local.log) and bool(disconnection.local.journal._changed)
 
 
 async def met_servers(cluster: Cluster, host: str) -> None:
@@ -138,6 +161,9 @@ def listed_files(cluster: Cluster) -> dict[str, bytes]:
 
 
 def check_no_conflicts(cluster: Cluster) -> None:
-    """Nobody has changed what somebody else did."""
+    """Nobody has changed what somebody else did. But a mount that died before it had noted that a
+    file is removed, and had bytes of it that no server has, takes that for the work of others."""
     for host, conflict in all_conflicts(cluster):
+        if cluster.conditions.was_behind and conflict.kind in OF_REMOVED:
+            continue
         raise ViolationError(f"{host} tells of a conflict, and there can be none: {conflict}")

@@ -1,4 +1,5 @@
-"""Who keeps house: volumes get other copies and quotas, and come and go, while others work in them.
+"""Who keeps house: volumes get other copies and quotas, and come and go, and chunkservers are
+emptied and used again, while others work.
 
 What it does must never harm anybody: but for a quota that is too small, which is said honestly, as
 a full disk is. In the end it takes all quotas away, and all that it made.
@@ -12,6 +13,7 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
+from tidefs.fs.messages.chunkservers import DrainChunkservers, ListChunkservers
 from tidefs.fs.messages.meta import Create, MakeDirectory
 from tidefs.fs.messages.volumes import (
     CreateVolume,
@@ -31,8 +33,11 @@ from .conditions import ViolationError
 STEPS = 25
 PAUSE_MAX_S = 0.5
 SCRATCH = "scratch"
-HARMLESS = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE})
-"""What it hears when it was killed in the middle of something, and does it again."""
+HARMLESS = frozenset(
+    {Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.IN_USE, Code.NOT_SUPPORTED}
+)
+"""What it hears when it was killed in the middle of something, and does it again; and when a
+chunkserver cannot be emptied now."""
 
 
 def new_volume(name: str, copies: int) -> CreateVolume:
@@ -51,6 +56,7 @@ class Housekeeper(Process):
         self._random = random.Random(f"{cluster.seed} keeper")
         self._left = STEPS
         self._made = 0
+        self._drained: list[int] = []
         self._doing = "has not begun"
 
     def start(self) -> None:
@@ -76,6 +82,7 @@ class Housekeeper(Process):
             await trio.sleep(self._random.uniform(0, PAUSE_MAX_S))
             self._left -= 1
             await self._something(metaservers)
+        await self._ask(metaservers, DrainChunkservers(self._drained, undo=True))
         for volume in await self._volumes(metaservers):
             copies = self._copies_max if volume.root == ROOT else None
             await self._ask(metaservers, SetVolume(volume.root, Settings(None, copies, 0, 0)))
@@ -86,7 +93,9 @@ class Housekeeper(Process):
         volumes = await self._volumes(metaservers)
         one = self._random.choice(volumes)
         scratch = [volume for volume in volumes if volume.name.startswith(SCRATCH)]
-        match self._random.choice(("copies", "quota", "quota", "make", "move", "remove")):
+        match self._random.choice(("copies", "quota", "quota", "make", "move", "remove", "drain")):
+            case "drain":
+                await self._drain(metaservers)
             case "copies":
                 copies = self._random.randint(1, self._copies_max)
                 await self._ask(metaservers, SetVolume(one.root, Settings(copies=copies)))
@@ -100,6 +109,14 @@ class Housekeeper(Process):
             case "remove" if scratch:
                 force = self._random.random() < 0.8
                 await self._ask(metaservers, RemoveVolume(scratch[0].root, force=force))
+
+    async def _drain(self, metaservers: Metaservers) -> None:
+        """Empty one chunkserver, and use the one before again."""
+        await self._ask(metaservers, DrainChunkservers(self._drained, undo=True))
+        found = await self._ask(metaservers, ListChunkservers())
+        if found and found.servers:
+            self._drained = [self._random.choice(found.servers).server]
+            await self._ask(metaservers, DrainChunkservers(self._drained))
 
     async def _tighten(self, metaservers: Metaservers, volume: Volume) -> None:
         """For a moment there is room for hardly anything."""

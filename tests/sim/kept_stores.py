@@ -4,8 +4,11 @@ What was committed survives the process, and is trusted at the next start; a cra
 (the boot id changes) takes it away.
 """
 
+from collections.abc import Sequence
+
 from tidefs.fs.ports.disk import Disk
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.storage.increment import Increment
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
 
 
@@ -50,8 +53,8 @@ class KeptStores(MemoryStores):
             kv.put(key, value)
         return KeptStore(self._disk, kv, self._kept)
 
-    async def open_copy(self, path: str) -> MemoryStore:
-        return self._keeping(await super().open_copy(path))
+    async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> MemoryStore:
+        return self._keeping(await super().open_copy(path, increments))
 
     async def open_empty(self) -> MemoryStore:
         return self._keeping(await super().open_empty())

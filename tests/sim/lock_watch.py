@@ -61,11 +61,12 @@ class LockWatch:
     @contextmanager
     def connected(self, host: str, lease: Lease, now_ns: Callable[[], int]) -> Iterator[None]:
         """While this lasts a client lives there, with that clock."""
-        self._leases[host] = lease, now_ns
+        own = self._leases[host] = lease, now_ns
         try:
             yield
         finally:
-            del self._leases[host]
+            if self._leases.get(host) is own:  # else the next client there lives already
+                del self._leases[host]
 
     def has_ended(self, session: int) -> bool:
         """Whether the metaservers have ended it."""

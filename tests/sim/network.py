@@ -261,6 +261,7 @@ class SimulatedListener:
 class SimulatedStream:
     """One side of a connection."""
 
+    speaker = None
     peer: "SimulatedStream"
 
     def __init__(

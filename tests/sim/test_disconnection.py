@@ -1,6 +1,7 @@
 """Mounts that are cut off from all servers, killed, and started again without any."""
 
 import pytest
+from tidefs.client.disconnected.connectivity import State
 from tidefs.tests.sim.test_simulator import run
 from tidefs.tests.sim.updates import Updates
 
@@ -37,6 +38,18 @@ def test_an_update_may_be_gone_that_was_seen_and_removed():
 
 def test_of_two_who_write_at_the_same_time_the_last_wins():
     assert not list(updates(("c0", 1, 4, ()), ("c1", 2, 3, ())).wrong({"/a": [1]}))
+
+
+def test_who_writes_with_servers_may_win_while_the_others_changes_are_sent():
+    changes = ("c1", 1, 2, ()), ("c0", 5, 6, (1,)), ("c1", 21, 23, (1,))
+    book = updates(*changes)
+    book.states = [(3, "c0", State.DISCONNECTED), (20, "c0", State.REINTEGRATING)]
+    book.states += [(22, "c0", State.CONNECTED)]
+    assert not list(book.wrong({"/a": [1, 3]}))
+    book.changes[2].since = 22.5
+    assert "update 2 of c0 is nowhere" in next(book.wrong({"/a": [1, 3]}))
+    book.changes[2].since, book.changes[2].answered = 18, 19
+    assert "update 2 of c0 is nowhere" in next(book.wrong({"/a": [1, 3]}))
 
 
 def test_a_power_cut_takes_only_the_end_and_nothing_synced():

@@ -276,6 +276,9 @@ def test_who_writes_and_is_cut_off_writes_nothing_late():
         late = await stage.mount("c2")
         for user in (late, *pair.users):
             assert await (await user.open(PATH)).read(AT, LENGTH) == b"t" * LENGTH
+        with pytest.raises(TideError) as caught:
+            await pair.mine.fsync()
+        assert caught.value.code is Code.STALE_VERSION
 
     play(scene)
 

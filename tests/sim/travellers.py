@@ -16,7 +16,7 @@ from tidefs.fs.messages.meta import RenameFlags
 
 from .cluster import Cluster
 from .conditions import ViolationError
-from .disconnection import all_conflicts, listed_files
+from .disconnection import all_conflicts, died_taking_over, listed_files
 from .model import Path
 from .sharers import Sharer
 from .snapshot import Snapshot
@@ -112,25 +112,32 @@ class Traveller(Sharer):
         self._cluster.trace.note("check", summary)
         listed = listed_files(self._cluster)
         kept = [int(number) for data in listed.values() for number in UNIT.findall(data)]
+        self._updates.states = self._cluster.states
         for wrong in self._updates.wrong(files, kept):
             raise ViolationError(f"{wrong}; there are {files}, {[*listed]}, and {conflicts}")
 
     def client_died(self) -> None:
-        mount = self._cluster.mounts.get(self._host)
-        taken = 0 if mount is None else mount.vfs.core.reintegrator._log.taken
-        self._updates.die(self._host, trio.current_time(), taken)
-        if self._machine.lost_power:
-            self._lose_power()
+        self._lose_memory()
         super().client_died()
 
     def detach(self) -> None:
         """What it has not synced can still be lost."""
         super().detach()
-        self._machine.when_power_is_lost.append(self._lose_power)
+        self._machine.when_it_dies.append(self._lose_memory)
 
     @property
     def _machine(self):
         return next(one for one in self._cluster.clients if one.host == self._host)
+
+    def _lose_memory(self) -> None:
+        mount = self._cluster.mounts.get(self._host)
+        if mount is not None:  # else it was unmounted, which has written everything
+            taken = mount.vfs.core.reintegrator._log.taken
+            if died_taking_over(mount.disconnection):
+                taken = 0
+            self._updates.die(self._host, trio.current_time(), taken)
+        if self._machine.lost_power:
+            self._lose_power()
 
     def _lose_power(self) -> None:
         mount = self._cluster.mounts.get(self._host)

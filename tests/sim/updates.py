@@ -7,7 +7,7 @@ of a machine whose list of conflicts names it. These explain that one is missing
 
 - somebody removed the file, and had seen the update in it;
 - somebody replaced or removed the file at the same time: of two who close a file, the last one
-  wins, as in AFS;
+  wins, as in AFS. What was written without servers meets others while it is sent to them;
 - its machine lost power before a sync, and before the servers had it. Then everything is missing
   that this machine did later.
 
@@ -18,6 +18,8 @@ files, it was carried out twice.
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
+
+from tidefs.client.disconnected.connectivity import State
 
 
 @dataclass(eq=False)
@@ -51,6 +53,8 @@ class Updates:
 
     changes: list[Change] = field(default_factory=list)
     count: int = 0
+    states: list[tuple[float, str, State]] = field(default_factory=list)
+    """When which machine got into which state."""
     cuts: list[list[Change]] = field(default_factory=list)
     """What each power cut may have taken, in order: of that, any number from the end."""
     may_be_torn: bool = False
@@ -132,7 +136,28 @@ class Updates:
                 continue
             if other.meets(lost) or (not other.number and lost.number in other.seen):
                 return True
+            if self._is_late(other, lost):
+                return True
         return False
+
+    def _is_late(self, other: Change, lost: Change) -> bool:
+        """Whether it was made with servers, to the same file, while the lost one was sent there."""
+        at_close, _ = self._since(other.host, other.answered)
+        if at_close is not State.CONNECTED or not {*other.seen} & {*lost.seen}:
+            return False
+        state, following = self._since(lost.host, lost.answered)
+        if state is State.CONNECTED:
+            return False
+        following = [(lost.answered, state), *following]
+        begun = next((at for at, state in following if state is not State.DISCONNECTED), inf)
+        sent = next((at for at, state in following if state is State.CONNECTED), inf)
+        return other.since <= sent and other.answered >= begun
+
+    def _since(self, host: str, moment: float) -> tuple[State, list[tuple[float, State]]]:
+        """The state of a machine at a moment, and what followed."""
+        known = [(since, state) for since, name, state in self.states if name == host]
+        before = [state for since, state in known if since <= moment]
+        return before[-1] if before else State.CONNECTED, known[len(before) :]
 
     def _twice(self, files: Mapping[str, Collection[int]]) -> Iterator[str]:
         seen = {change.number: change.seen for change in self.changes if change.number}

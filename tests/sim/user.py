@@ -152,8 +152,9 @@ class OpenFile:
 class User:
     """One application on one mount, below one directory."""
 
-    def __init__(self, vfs: FileSystem, base: Path) -> None:
+    def __init__(self, vfs: FileSystem, base: Path, *, only_reads: bool = False) -> None:
         self.vfs = vfs
+        self._reading = os.O_RDONLY if only_reads else os.O_RDWR
         self._base = base
         self._looked_up: dict[int, int] = {}
 
@@ -285,7 +286,7 @@ class User:
 
     async def read_all(self, path: Path) -> tuple[Attributes, bytes]:
         """Open, read to the end, close; with the attributes as seen through the open file."""
-        file = await self.open(path)
+        file = await self.open(path, self._reading)
         try:
             attributes = await file.attributes()
             pieces = [

@@ -162,10 +162,13 @@ class Work:
         return [as_it_was, changed]
 
     async def _settle_shape(self, when: str) -> None:
-        while reasons := self._differences(await self._take_snapshot()):
+        while reasons := self._differences(snapshot := await self._take_snapshot()):
             if not self._conditions.was_behind:
                 self._fail(f"{when}: " + "; or ".join(reasons))
             self._doing = f"does not find what it did: {reasons}"
+            for path in snapshot.seen:
+                if path and b" (conflict, " in path[-1]:  # of a file that it had replaced itself
+                    await self.user.unlink(path)
             await trio.sleep(LOOK_AGAIN_S)
 
     def _differences(self, snapshot: Snapshot) -> list[str]:

@@ -6,9 +6,10 @@ judged is in ``worker.py``.
 
 from .work_on_bytes import WorkOnBytes
 from .work_on_names import WorkOnNames
+from .work_on_snapshots import WorkOnSnapshots
 
 
-class Worker(WorkOnNames, WorkOnBytes):
+class Worker(WorkOnSnapshots, WorkOnNames, WorkOnBytes):
     """One application. ``tree`` is what its directory must look like."""
 
     async def work(self, steps: int) -> None:
@@ -18,6 +19,7 @@ class Worker(WorkOnNames, WorkOnBytes):
         for _ in range(steps):
             (name,) = self._random.choices(names, weights)
             await getattr(self, f"_{name}")()
+            await self.look_back()
 
     async def finish(self) -> None:
         """Close everything."""

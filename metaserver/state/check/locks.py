@@ -2,21 +2,21 @@
 lock waits that could be granted."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from itertools import combinations
 
 from ....fs.limits import LOCK_END
 from .. import keys
-from ..locks.ranges import LockRecord, conflict, overlap
+from ..locks.ranges import LockRecord, Owner, conflict, overlap
 from ..locks.wait_queue import Arbiter, Resource, resource_of
 from ..tables.catalog import Tables
 
 
-def lock_findings(tables: Tables, inodes: Collection[int]) -> Iterator[str]:
-    """Every finding, in words. ``inodes``: all existing ones."""
+def lock_findings(tables: Tables) -> Iterator[str]:
+    """Every finding, in words."""
     held, waiting = [*tables.locks.all_held()], [*tables.locks.all_waiting()]
     for lock in held + waiting:
-        yield from _one(tables, lock, inodes)
+        yield from _one(tables, lock)
     resources: dict[Resource, list[LockRecord]] = {}
     for lock in held:
         resources.setdefault(resource_of(lock), []).append(lock)
@@ -27,13 +27,13 @@ def lock_findings(tables: Tables, inodes: Collection[int]) -> Iterator[str]:
         if arbiter.may_be_granted(lock):
             yield f"{_words(lock)}: nothing is in its way, and it still waits"
     for inode in tables.locks.all_lost():
-        if inode not in inodes:
+        if tables.inodes.get(inode) is None:
             yield f"an exclusive lock expired on inode {inode}: it is gone"
     yield from _indices(tables, held, waiting)
 
 
-def _one(tables: Tables, lock: LockRecord, inodes: Collection[int]) -> Iterator[str]:
-    if lock.inode not in inodes:
+def _one(tables: Tables, lock: LockRecord) -> Iterator[str]:
+    if tables.inodes.get(lock.inode) is None:
         yield f"{_words(lock)}: the inode is gone"
     if tables.sessions.get(lock.session) is None:
         yield f"{_words(lock)}: the session is over"
@@ -44,9 +44,28 @@ def _one(tables: Tables, lock: LockRecord, inodes: Collection[int]) -> Iterator[
 
 
 def _together(locks: list[LockRecord]) -> Iterator[str]:
+    """Which of them should not be held together. There may be thousands, so they are compared in
+    pairs only if some are wrong."""
+    if _may_be_held(locks):
+        return
     for one, other in combinations(locks, 2):
         if conflict(one, other) or (one.who == other.who and overlap(one, other)):
             yield f"{_words(one)}: so has session {other.session} from {other.start}"
+
+
+def _may_be_held(locks: list[LockRecord]) -> bool:
+    """Whether no exclusive one overlaps with another, nor any two of one owner: each is compared
+    with the end of those that begin before it."""
+    end = exclusive_end = 0
+    own_ends: dict[Owner, int] = {}
+    for lock in sorted(locks, key=lambda lock: lock.start):
+        before = max(end if lock.exclusive else exclusive_end, own_ends.get(lock.who, 0))
+        if lock.start < before:
+            return False
+        end = max(end, lock.end)
+        exclusive_end = max(exclusive_end, lock.end if lock.exclusive else 0)
+        own_ends[lock.who] = lock.end
+    return True
 
 
 def _indices(tables: Tables, held: list[LockRecord], waiting: list[LockRecord]) -> Iterator[str]:

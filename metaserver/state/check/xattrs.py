@@ -1,42 +1,38 @@
-"""The file-system check of extended attributes and access lists. Pure."""
+"""The check of access lists, which are extended attributes. Pure."""
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from ....fs import acl
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
 from ..tables.catalog import Tables
-from ..tables.inodes import UNCOUNTED, Inode
+from ..tables.inodes import Inode
+from .finding import Finding
+
+REMOVE_IT = "`setfacl --remove-all` removes it from the file"
 
 
-def check_xattrs(tables: Tables, inodes: Mapping[int, Inode]) -> Iterator[str]:
-    """Every finding, in words."""
-    counted = Counter(tables.xattrs.owners())
-    for number in counted.keys() - inodes.keys():
-        yield f"extended attributes of inode {number}: it is gone"
-    for number, inode in inodes.items():
-        if inode.xattrs not in (counted[number], UNCOUNTED):
-            yield f"inode {number} counts {inode.xattrs} of {counted[number]} extended attributes"
-        for name in acl.NAMES if counted[number] else ():
-            value = tables.xattrs.get(number, name)
-            if value is not None:
-                yield from _access_list(inode, name, value)
+def check_access_lists(tables: Tables, right: Inode) -> Iterator[Finding]:
+    """Those of one inode. Its mode is corrected in ``right``."""
+    for name in acl.NAMES:
+        value = tables.xattrs.get(right.number, name)
+        if value is not None:
+            yield from _access_list(right, name, value)
 
 
-def _access_list(inode: Inode, name: bytes, value: bytes) -> Iterator[str]:
-    what = f"{name.decode()} of inode {inode.number}"
+def _access_list(right: Inode, name: bytes, value: bytes) -> Iterator[Finding]:
+    what = f"{name.decode()} of inode {right.number}"
     try:
-        found = acl.decode(value)
+        entries = acl.decode(value)
     except TideError as error:
-        yield f"{what}: {error.detail}"
+        yield Finding(what, error.detail, remedy=REMOVE_IT)
         return
     if name == acl.DEFAULT:
-        if inode.kind is not Kind.DIRECTORY:
-            yield f"{what}: it is a {inode.kind.name}"
-    elif inode.kind is Kind.SYMLINK:
-        yield f"{what}: it is a symbolic link"
-    elif acl.mode_bits(found) != inode.mode & acl.PERMISSIONS:
-        yield f"{what} says {acl.mode_bits(found):#o}, its mode {inode.mode:#o}"
-    if not found or (name == acl.ACCESS and acl.is_minimal(found)):
-        yield f"{what} says nothing"
+        if right.kind is not Kind.DIRECTORY:
+            yield Finding(what, f"it is a {right.kind.name}", remedy=REMOVE_IT)
+    elif right.kind is Kind.SYMLINK:
+        yield Finding(what, "it is a symbolic link", remedy=REMOVE_IT)
+    else:
+        right.mode = right.mode & ~acl.PERMISSIONS | acl.mode_bits(entries)
+    if not entries or (name == acl.ACCESS and acl.is_minimal(entries)):
+        yield Finding(what, "it says nothing", remedy=REMOVE_IT)

@@ -1,10 +1,13 @@
 """One file per operation on the state. Importing them fills the registry."""
 
 from . import (  # noqa: F401
+    access,
     access_times,
     chunks,
+    chunkservers,
     cluster,
     commit,
+    correct,
     create,
     create_unnamed,
     link,
@@ -18,7 +21,9 @@ from . import (  # noqa: F401
     rmdir,
     sessions,
     setattr,
+    snapshots,
     symlink,
+    trash,
     unlink,
     volumes,
     xattr,

@@ -10,6 +10,7 @@ from ....fs.replicated_limits import (
     VOLUME_NAME_MAX,
     XATTR_NAME_MAX_BYTES,
 )
+from ..tables.catalog import Tables
 from ..tables.dentries import printable
 from ..tables.inodes import Inode
 
@@ -132,3 +133,9 @@ def check_lock(request: SetLock | Unlock | TestLock, session: int, *, pid: int =
         raise TideError(Code.INVALID, f"process {pid} is not a 32-bit number")
     if not 0 < session < NUMBER_END:
         raise TideError(Code.INVALID, f"a lock belongs to a session, and {session} is none")
+
+
+def check_no_snapshots(tables: Tables, inode: Inode, where: str) -> None:
+    """NOT_EMPTY for a directory that has snapshots: nobody would find them any more."""
+    if inode.number in tables.history.directories:
+        raise TideError(Code.NOT_EMPTY, f"{where} has snapshots: remove them first")

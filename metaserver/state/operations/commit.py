@@ -135,6 +135,8 @@ def _is_there(tables: Tables, inode: Inode, written: NewChunk, size: int) -> boo
             raise TideError(
                 Code.INVALID, f"chunk {handle} is chunk {known.index} of inode {known.inode}"
             )
+        if not tables.chunks.is_in_file(handle, known):
+            raise _layout_changed(inode, f"chunk {index} was copied after it was written")
         if written.version <= known.cut_version:
             raise _layout_changed(inode, f"chunk {index} was truncated after it was written")
         return True

@@ -1,4 +1,5 @@
-"""Reap: delete orphans that no session has open, and chunks that were detached from files."""
+"""Reap: delete orphans that no session has open, chunks that were detached from files, and what
+only removed snapshots needed."""
 
 from ....fs.codec import Buffer
 from ....fs.messages.base import Done, Message
@@ -20,11 +21,15 @@ def reap(tables: Tables, request: Reap, payload: Buffer) -> Perform:
         for number in request.inodes:
             if tables.inodes.is_orphan(number):
                 inode = tables.inodes.require(number)
+                if tables.trash.take(inode):
+                    continue
                 handles, count = tables.chunks.drop_all(inode, left)
                 _drop(tables, inode)
                 dropped += handles
                 left -= count
         dropped += tables.chunks.sweep(left)
+        dropped += tables.chunks.sweep_snapshots(left)
+        tables.trash.sweep(left, context)
         context.effects.extend(ChunksDropped.each(dropped))
         return Done()
 

@@ -6,6 +6,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Rename, RenameDone, RenameFlags
+from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
@@ -14,6 +15,7 @@ from .checks import (
     already_exists,
     check_name,
     check_no_mount_point,
+    check_no_snapshots,
     check_room_for_link,
     check_same_volume,
 )
@@ -46,6 +48,8 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
     """NOREPLACE: EXISTS when the new name exists. EXCHANGE: both names must exist. WHITEOUT: a
     character device 0:0 gets the old name, for overlay file systems. CROSS_DEVICE from one volume
     to another, IN_USE for the root of one."""
+    if is_in_trash(request.parent) or is_in_trash(request.new_parent):
+        raise TideError(Code.CROSS_DEVICE, "what is in the trash is copied, as by mv(1)")
     check_name(request.name)
     check_name(request.new_name)
     flags = request.flags
@@ -82,6 +86,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
     _refuse_own_descendant(tables, moved, new.directory)
     if displaced is not None:
         _check_replaceable(moved, displaced, new)
+        check_no_snapshots(tables, displaced, str(new))
     _check_room_for_parent(old, new, moved, displaced)
     if whiteout:
         tables.volumes.check_room(old.directory.volume, inodes=1)
@@ -93,6 +98,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
         else:
             tables.names.remove(old.directory, old.name, old_dentry, context.time_ns)
         if new_dentry is not None and displaced is not None:
+            tables.trash.lost_name(new.directory, new.name, new_dentry, context)
             tables.names.replace(new.directory, new.name, new_dentry, moved, context.time_ns)
             tables.inodes.lose_name(displaced, context)
         else:

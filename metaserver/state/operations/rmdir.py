@@ -4,16 +4,20 @@ from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import RemoveDirectory
+from ....fs.snapshot_inodes import is_in_trash
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from .checks import check_name, check_no_mount_point
+from .checks import check_name, check_no_mount_point, check_no_snapshots
 from .registry import Perform, operation
+from .trash import discard
 from .unlink import remove
 
 
 @operation(RemoveDirectory)
 def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) -> Perform:
     """NOT_A_DIRECTORY, NOT_EMPTY, or IN_USE for the root of a volume."""
+    if is_in_trash(request.parent):
+        return discard(tables, request.parent, request.name)
     check_name(request.name)
     directory = tables.inodes.living_directory(request.parent)
     dentry = tables.names.require(directory, request.name)
@@ -24,4 +28,5 @@ def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) 
     check_no_mount_point(inode, where)
     if inode.size:
         raise TideError(Code.NOT_EMPTY, f"{where} has {inode.size} entries")
+    check_no_snapshots(tables, inode, where)
     return lambda context: remove(tables, directory, request.name, dentry, inode, context)

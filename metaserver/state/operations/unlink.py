@@ -5,17 +5,21 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Removed, Unlink
+from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
 from ..tables.inodes import Inode
 from .checks import check_name
 from .registry import Perform, operation
+from .trash import discard
 
 
 @operation(Unlink)
 def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
     """IS_A_DIRECTORY for a directory, as on Linux."""
+    if is_in_trash(request.parent):
+        return discard(tables, request.parent, request.name)
     check_name(request.name)
     directory = tables.inodes.living_directory(request.parent)
     dentry = tables.names.require(directory, request.name)
@@ -31,6 +35,7 @@ def remove(
     tables: Tables, directory: Inode, name: bytes, dentry: Dentry, inode: Inode, context: Context
 ) -> Message:
     """Remove the name, and answer with the new attributes."""
+    tables.trash.lost_name(directory, name, dentry, context)
     tables.names.remove(directory, name, dentry, context.time_ns)
     tables.inodes.lose_name(inode, context)
     tables.inodes.put(inode)

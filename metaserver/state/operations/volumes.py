@@ -107,6 +107,12 @@ def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Per
         if not volume.removed:
             volume.removed = True
             tables.volumes.put(volume)
+            for snapshot in tables.history.snapshots:
+                if snapshot.volume == volume.root:
+                    tables.history.end(snapshot)
+            for one in tables.trash.bins:
+                if one.volume == volume.root:
+                    tables.trash.remove(one)
         if root is not None and root.links:
             if root.mounted_in:
                 _unmount(tables, volume, root, context)

@@ -5,10 +5,12 @@ import msgspec
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from .. import keys
+from ..history import History
 from ..kv import KeyValue
 from ..locks.table import Locks
 from ..records import Totals
 from ..versions import NEWEST
+from .accesses import Accesses
 from .chunks import Chunks
 from .dentries import Names
 from .inline_data import InlineBytes
@@ -16,6 +18,7 @@ from .inodes import Inodes
 from .modification_logs import ModificationLogs
 from .servers import Servers
 from .sessions import Sessions
+from .trash import Trash
 from .volumes import Volumes
 from .xattrs import Xattrs
 
@@ -28,21 +31,24 @@ class Tables:
         self.kv = kv
         self.totals = _totals_in(packed)
         self.volumes = Volumes(kv, self.totals)
-        self.inodes = Inodes(kv, self.totals, self.volumes)
-        self.names = Names(kv)
-        self.xattrs = Xattrs(kv)
-        self.inline = InlineBytes(kv, self.inodes)
-        self.chunks = Chunks(kv, self.inodes, self.totals)
+        self.history = history = History(kv)
+        self.inodes = Inodes(history, self.totals, self.volumes)
+        self.names = Names(history)
+        self.xattrs = Xattrs(history)
+        self.inline = InlineBytes(history, self.inodes)
+        self.chunks = Chunks(history, self.inodes, self.totals)
+        self.trash = Trash(kv, self.volumes, self.inodes, self.names, self.xattrs)
         self.sessions = Sessions(kv)
         self.servers = Servers(kv)
+        self.accesses = Accesses(kv)
         self.locks = Locks(kv, self.totals)
         self.modlogs = ModificationLogs(kv, self.totals, self.sessions)
 
     def put_totals(self) -> None:
         """Write the totals, at the end of each entry."""
         totals = self.totals
-        stored = totals if totals.version else msgspec.structs.astuple(totals)[:_VERSION_AT]
-        self.kv.put(keys.TOTALS, pack(stored))
+        fields = msgspec.structs.astuple(totals)
+        self.kv.put(keys.TOTALS, pack(fields[: _FIELDS.get(totals.version)]))
 
 
 def applied_index_in(packed: bytes | None) -> int:
@@ -62,7 +68,8 @@ def check_version(version: int) -> None:
 
 
 _VERSION_AT = Totals.__struct_fields__.index("version")
-"""Version 0 stores the fields before this one, because the first release reads no others."""
+_FIELDS = {0: _VERSION_AT, 1: Totals.__struct_fields__.index("snapshot")}
+"""How many fields a version stores, because its releases read no others."""
 
 
 def _totals_in(packed: bytes | None) -> Totals:

@@ -51,6 +51,10 @@ class ChunkMap:
         """The handle of a file's chunk, 0 where there is none."""
         return self._handle(inode, self._place(inode, index))
 
+    def key_of(self, inode: int, index: int) -> bytes:
+        """The key of the record that says which chunk a file has there."""
+        return keys.paired(keys.MAP, inode, self._place(inode, index))
+
     def put(self, inode: int, index: int, handle: int) -> None:
         """Add a chunk to a file."""
         self._kv.put(keys.paired(keys.MAP, inode, self._place(inode, index)), pack(handle))

@@ -15,7 +15,7 @@ Many chunks that are removed together are detached in one step (``chunk_map.py``
 invisible from then on, and ``sweep`` deletes them step by step.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
 from msgspec.structs import replace
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from ....fs.codec import pack, unpack
 from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX
 from .. import keys
-from ..kv import KeyValue
+from ..history import History
 from ..records import ChunkRecord, FileChunk, Totals
 from ..versions import BOUNDED_DELETION
 from .chunk_map import END, ChunkMap
@@ -37,7 +37,7 @@ INDEX_END = END
 class Chunks:
     """All chunks, by handle and by place in their file."""
 
-    def __init__(self, kv: KeyValue, inodes: Inodes, totals: Totals) -> None:
+    def __init__(self, kv: History, inodes: Inodes, totals: Totals) -> None:
         self._kv = kv
         self._inodes = inodes
         self._totals = totals
@@ -45,12 +45,37 @@ class Chunks:
         """The chunk maps of all files. Read only."""
 
     def record(self, handle: int) -> ChunkRecord | None:
-        """The chunk with this handle, or None."""
+        """The chunk with this handle, which a file or a snapshot has, or None."""
         if not 0 < handle < self._totals.next_handle:
             return None
         packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
         chunk = None if packed is None else ChunkRecord(*unpack(packed))
         return None if chunk is None or self._is_detached(handle, chunk) else chunk
+
+    def is_in_file(self, handle: int, chunk: ChunkRecord) -> bool:
+        """Whether its file has the chunk; otherwise only snapshots do."""
+        return self.handle_at(chunk.inode, chunk.index) == handle
+
+    def is_in_snapshot(self, handle: int) -> bool:
+        """Whether a file has the chunk, and a snapshot as well: it must not be written."""
+        chunk = self.record(handle)
+        if chunk is None or not self.is_in_file(handle, chunk):
+            return False
+        epochs = [one.epoch for one in self._kv.snapshots if one.volume == chunk.volume]
+        place = self.map.key_of(chunk.inode, chunk.index)
+        return bool(epochs) and not self._kv.changed_since(epochs[-1], place)
+
+    def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
+        """The file gets a copy, of ``length`` bytes, of a chunk that snapshots have. The answer has
+        the handle of the chunk if none needs it any more."""
+        chunk = self.record(handle)
+        assert chunk is not None, f"chunk {handle} has no record"
+        is_cut = chunk.cut != NO_CUT and chunk.cut < length
+        cut, cut_version = (chunk.cut, version) if is_cut else (NO_CUT, 0)
+        self.put(copy, replace(chunk, version=version, cut=cut, cut_version=cut_version))
+        self.put(handle, replace(chunk, cut=NO_CUT))
+        self.map.put(chunk.inode, chunk.index, copy)
+        return self._unused([handle])
 
     def handle_at(self, inode: int, index: int) -> int:
         """The handle of a file's chunk, 0 where there is none."""
@@ -104,7 +129,7 @@ class Chunks:
             return 0
         doubted = replace(chunk, cut_version=chunk.version, in_doubt=True)
         self.put(handle, doubted)
-        return chunk.inode
+        return chunk.inode if self.is_in_file(handle, chunk) else 0
 
     def drop(self, inode: Inode, first: int, stop: int = INDEX_END) -> list[int]:
         """Remove the chunks from index ``first`` to ``stop - 1`` of a file that remains. The answer
@@ -117,7 +142,7 @@ class Chunks:
         for index, handle in dropped:
             self._remove(inode, index, handle)
             self._note_dropped(inode.number, index, handle)
-        return [handle for _, handle in dropped]
+        return self._unused(handle for _, handle in dropped)
 
     def move_all(self, source: Inode, target: Inode) -> None:
         """Move all chunks of ``source`` to ``target``, which has none. The caller puts both
@@ -145,14 +170,13 @@ class Chunks:
             self._detach(inode, range(INDEX_END))
             return [], 0
         dropped = self.map.take_all(number)
-        for _, handle in dropped:
-            self._kv.delete(keys.numbered(keys.CHUNK, handle))
+        unused = self._unused(handle for _, handle in dropped)
         inode.chunks -= len(dropped)
         self._totals.chunks -= len(dropped)
         for key, _ in notes:
             self._kv.delete(key)
         self.map.forget(number)
-        return [handle for _, handle in dropped], len(dropped) + len(notes)
+        return unused, len(dropped) + len(notes)
 
     def has_detached(self) -> bool:
         """Whether there is anything to sweep."""
@@ -165,10 +189,9 @@ class Chunks:
             is_gone = self._inodes.get(part.inode) is None
             chunks = self.map.take(part, most)
             for index, handle in chunks:
-                self._kv.delete(keys.numbered(keys.CHUNK, handle))
                 if not is_gone and handle > self.handle_at(part.inode, index):
                     self._note_dropped(part.inode, index, handle)
-            swept += [handle for _, handle in chunks]
+            swept += self._unused(handle for _, handle in chunks)
             most -= len(chunks)
             if is_gone:
                 most -= self._drop_notes(part.inode, most)
@@ -178,6 +201,33 @@ class Chunks:
                 if is_gone:
                     self.map.forget(part.inode)
         return swept
+
+    def sweep_snapshots(self, most: int) -> list[int]:
+        """Delete up to ``most`` records that only removed snapshots needed. The answer has the
+        handles of chunks among them."""
+        unpinned, _ = self._kv.sweep(most)
+        return self._unused(handle for handle in unpinned if not self._is_mapped(handle))
+
+    def _is_mapped(self, handle: int) -> bool:
+        """Whether a file has the chunk, or had it, and ``sweep`` is still to delete it."""
+        packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
+        if packed is None:
+            return True
+        chunk = ChunkRecord(*unpack(packed))
+        waiting = (
+            self.map.all_detached(chunk.inode) if self.map.has_generations(chunk.inode) else ()
+        )
+        return self.is_in_file(handle, chunk) or any(
+            handle == found for part in waiting for _, found in self.map.chunks_in(part)
+        )
+
+    def _unused(self, handles: Iterable[int]) -> list[int]:
+        """Delete the records of chunks that are in no file any more, except for those that a
+        snapshot has. The answer has their handles."""
+        unused = [handle for handle in handles if not self._kv.is_pinned(handle)]
+        for handle in unused:
+            self._kv.delete(keys.numbered(keys.CHUNK, handle))
+        return unused
 
     def account(self, inode: Inode) -> None:
         """Update the stored bytes of a file with chunks."""
@@ -224,7 +274,8 @@ class Chunks:
     def _is_detached(self, handle: int, chunk: ChunkRecord) -> bool:
         return (
             self.map.has_generations(chunk.inode)
-            and self.handle_at(chunk.inode, chunk.index) != handle
+            and not self.is_in_file(handle, chunk)
+            and not self._kv.is_pinned(handle)
         )
 
     def _detach(self, inode: Inode, indexes: range) -> None:
@@ -262,7 +313,7 @@ class Chunks:
         self._totals.chunks += 1
 
     def _remove(self, inode: Inode, index: int, handle: int) -> None:
+        """The caller deletes the record, or gives the chunk to another file."""
         self.map.delete(inode.number, index)
-        self._kv.delete(keys.numbered(keys.CHUNK, handle))
         inode.chunks -= 1
         self._totals.chunks -= 1

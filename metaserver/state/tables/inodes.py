@@ -11,6 +11,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
+from ....fs.snapshot_inodes import is_in_snapshot
 from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
@@ -23,6 +24,7 @@ UNCOUNTED = -1
 """For an inode of a release that did not count extended attributes."""
 
 _LINKABLE = b"\1"
+_TRASHED = b"\2"
 
 
 class Inode(msgspec.Struct):
@@ -108,7 +110,9 @@ class Inodes:
         return None if packed is None else decoded(packed)
 
     def require(self, number: int) -> Inode:
-        """The inode; STALE_HANDLE when it is gone."""
+        """The inode; STALE_HANDLE when it is gone, READ_ONLY for one in a snapshot."""
+        if is_in_snapshot(number):
+            raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         inode = self.get(number)
         if inode is None:
             raise TideError(Code.STALE_HANDLE, f"inode {number}")
@@ -197,12 +201,21 @@ class Inodes:
         """Whether an inode waits to be reaped."""
         if not 0 < number < self._totals.next_inode:
             return False
-        return self._kv.get(keys.numbered(keys.ORPHAN, number)) is not None
+        return self._kv.get(keys.numbered(keys.ORPHAN, number)) not in (None, _TRASHED)
 
     def orphans(self) -> Iterator[int]:
-        """All orphans, by number."""
-        for key, _ in self._kv.scan(keys.ORPHAN):
-            yield keys.last_number(key)
+        """All orphans but those in the trash, by number."""
+        for key, value in self._kv.scan(keys.ORPHAN):
+            if value != _TRASHED:
+                yield keys.last_number(key)
+
+    def is_trashed(self, number: int) -> bool:
+        """Whether an orphan stays, since it is in the trash."""
+        return self._kv.get(keys.numbered(keys.ORPHAN, number)) == _TRASHED
+
+    def set_trashed(self, inode: Inode) -> None:
+        """An orphan is in the trash: see `trash.py`."""
+        self._kv.put(keys.numbered(keys.ORPHAN, inode.number), _TRASHED)
 
     def drop_orphan(self, inode: Inode) -> None:
         """Delete an orphan. Its number is never used again."""

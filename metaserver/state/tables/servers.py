@@ -1,4 +1,5 @@
-"""The servers that were admitted to the cluster, and the group of metaservers."""
+"""The servers that were admitted to the cluster, chunkservers that are to be emptied, and the group
+of metaservers."""
 
 from collections.abc import Iterator
 
@@ -18,6 +19,23 @@ class Servers:
     def put(self, record: ServerRecord) -> None:
         packed = pack((record.role, record.host, record.addresses))
         self._kv.put(keys.numbered(keys.SERVER, record.server), packed)
+
+    def forget(self, server: int) -> None:
+        """The server is gone for good."""
+        self._kv.delete(keys.numbered(keys.SERVER, server))
+        self.drain(server, draining=False)
+
+    def drain(self, server: int, *, draining: bool) -> None:
+        """Whether all replicas of a chunkserver are to be moved to others."""
+        key = keys.numbered(keys.DRAINING, server)
+        if draining:
+            self._kv.put(key, b"")
+        else:
+            self._kv.delete(key)
+
+    def draining(self) -> list[int]:
+        """The chunkservers that are to be emptied."""
+        return [keys.last_number(key) for key, _ in self._kv.scan(keys.DRAINING)]
 
     def put_group(self, configuration: Configuration) -> None:
         self._kv.put(keys.GROUP, pack(configuration))

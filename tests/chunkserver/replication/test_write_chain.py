@@ -327,6 +327,7 @@ async def test_a_full_server_takes_nothing_of_the_write_and_goes_on(open_house):
         await server.stop()
         server.capacity = 3 * MIB
         await server.start()
+        await house.metaserver.until(lambda: house.metaserver.complete)
         client = await house.client(server)
         await client.call(write(house), payload=[b"x" * MIB])
         error = await refused(client.call(write(house, MIB), payload=[b"y" * 4 * MIB]))

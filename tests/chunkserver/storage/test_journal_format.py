@@ -6,10 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tidefs.chunkserver.storage.chunk_format import (
-    BLOCK_BYTES,
     HEADER_MAX_BYTES,
     Header,
-    block_sum,
     chunk_path,
     handle_of,
     spans,
@@ -36,6 +34,7 @@ from tidefs.chunkserver.storage.journal_format import (
     write_body,
 )
 from tidefs.chunkserver.storage.journal_replay import Segment, read_journal
+from tidefs.fs.chunk_blocks import BLOCK_BYTES, block_sum
 from tidefs.fs.codec import checksum
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import BLOCKS_PER_CHUNK, CHUNK_BYTES

@@ -102,7 +102,7 @@ class LinkedChunks(FakeChunks):
         if self.are_down:
             raise TideError(Code.UNAVAILABLE, "no chunkserver runs")
 
-    def start_read(self, place, offset, length):
+    def start_read(self, place, offset, length, version):
         return None
 
     async def read(self, place, offset, length):

@@ -149,6 +149,30 @@ async def test_what_was_written_is_there_without_a_close(autojump_clock):
         assert anna.conflicts() == []
 
 
+@pytest.mark.parametrize("how", ["removed", "replaced"])
+async def test_an_open_file_that_was_removed_stays_away(autojump_clock, how):
+    """What was written to it is nowhere else, and looks like work that must not be lost."""
+    async with laptops("anna") as (anna,):
+        await anna.put("/file", b"")
+        await anna.put("/other", b"other")
+        file = await anna.user.open((b"file",))
+        await file.write(0, b"a temporary file")
+        await file.fsync()
+        await trio.sleep(5)
+        if how == "removed":
+            await anna.remove("/file")
+            left = {"/other": b"other"}
+        else:
+            await anna.move("/other", "/file")
+            left = {"/file": b"other"}
+        anna.kill()
+        await anna.start()
+        await anna.come_back()
+        await trio.sleep(5)
+        assert await anna.tree() == left
+        assert anna.conflicts() == []
+
+
 async def test_a_file_that_is_changed_in_place_has_old_and_new_bytes(autojump_clock):
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):

@@ -1,9 +1,11 @@
 """Listings of directories while the link goes, as the kernel asks for them."""
 
+import pytest
 from tidefs.fs.attributes import Kind
-from tidefs.fs.messages.meta import Create, MakeDirectory
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import Create, Lookup, MakeDirectory
 from tidefs.tests.client.conftest import FakeMeta
-from tidefs.tests.client.disconnected.cut_link import ROOT, on_a_link
+from tidefs.tests.client.disconnected.cut_link import ROOT, Order, State, on_a_link
 
 
 async def names_in(mount, inode):
@@ -26,3 +28,51 @@ async def test_every_directory_has_one_above_it(autojump_clock, cluster):
         for directory, names in ((ROOT, [b"directory"]), (inode, [b"file"])):
             assert (await mount.lookup(directory, b"..")).attributes.inode == ROOT
             assert await names_in(mount, directory) == names
+
+
+async def test_names_of_others_and_own_ones_while_changes_are_sent(autojump_clock, cluster):
+    """The servers list neither what only this machine has, nor what it has removed."""
+    other = FakeMeta(cluster)
+    made = await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))
+    directory = made.attributes.inode
+
+    async def make(name):
+        create = Create(directory, name, Kind.FILE, 0o666, 0, 0, 0, exclusive=True, open=False)
+        return (await other.call(create)).attributes.inode
+
+    theirs, _ = await make(b"theirs"), await make(b"removed")
+    async with on_a_link(cluster) as mount:
+        await mount.lookup(ROOT, b"directory")
+        mount.servers.connectivity.order = Order.WEAK
+        await mount.reaches(State.WEAK)
+        await mount.lookup(directory, b"removed")
+        ours = await mount.write_file(directory, b"both", b"ours")
+        await mount.unlink(directory, b"removed")
+        await make(b"both")
+        assert sorted(await names_in(mount, directory)) == [b"both", b"theirs"]
+        assert (await mount.lookup(directory, b"both")).attributes.inode == ours
+        assert (await mount.lookup(directory, b"theirs")).attributes.inode == theirs
+
+
+async def test_what_was_removed_in_a_directory_that_is_not_known_whole(autojump_clock, cluster):
+    """The servers still have it until they hear of that."""
+    other = FakeMeta(cluster)
+    made = await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))
+    directory = made.attributes.inode
+    for name in (b"removed", b"moved", b"other"):
+        create = Create(directory, name, Kind.FILE, 0o666, 0, 0, 0, exclusive=True, open=False)
+        await other.call(create)
+    async with on_a_link(cluster) as mount:
+        await mount.lookup(ROOT, b"directory")
+        mount.servers.connectivity.order = Order.WEAK
+        await mount.reaches(State.WEAK)
+        await mount.lookup(directory, b"removed")
+        await mount.lookup(directory, b"moved")
+        await mount.unlink(directory, b"removed")
+        await mount.rename(directory, b"moved", ROOT, b"moved", 0)
+        mount.local.tree.not_complete(directory)
+        for name in (b"removed", b"moved"):
+            with pytest.raises(TideError) as caught:  # as after a restart, when nothing is cached
+                await mount.servers.call(Lookup(directory, name))
+            assert caught.value.code is Code.NO_ENTRY
+        assert (await mount.lookup(directory, b"other")).attributes.links == 1

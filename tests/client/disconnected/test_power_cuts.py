@@ -112,3 +112,19 @@ async def test_damaged_bytes_that_are_kept_are_told_of_after_a_power_cut(autojum
             with suppress(TideError):
                 await anna.get("/file")
             assert kept(anna) == [b"all\x21my work"], f"seed {seed}"
+
+
+async def test_a_file_without_a_name_is_gone_with_the_process(autojump_clock):
+    """It was synced, and removed while it was open, and the servers have forgotten it."""
+    async with laptops("anna") as (anna,):
+        file = await anna.user.create((b"file",), 0o644)
+        await file.write(0, OLD)
+        await file.fsync()
+        await anna.remove("/file")
+        await anna.leave()
+        anna.kill()
+        await anna.start()
+        await anna.come_back()
+        assert await anna.tree() == {}
+        assert not anna.conflicts()
+        assert not anna.containers.only_here()

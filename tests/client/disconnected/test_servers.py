@@ -46,6 +46,41 @@ async def test_a_request_in_flight_is_answered_here(autojump_clock, cluster, how
         assert list(mount.local.conflicts.all()) == []
 
 
+@pytest.mark.parametrize("is_done", [True, False])
+async def test_a_change_during_which_the_machine_slept_is_made_once(
+    autojump_clock, cluster, is_done
+):
+    """Its session has ended before the answer came: nobody says what has become of the change."""
+    async with on_a_link(cluster) as mount:
+        inode = await mount.write_file(ROOT, b"file", b"old")
+        await mount.mkdir(ROOT, b"gone", 0o755, ME)
+        exchange = mount.wire.exchange
+
+        async def sleep(request, payload=(), *, session=None):
+            mount.wire.exchange = exchange
+            if is_done:
+                await exchange(request, payload, session=session)
+            mount.wire.meta.lose_session()
+            raise TideError(Code.SESSION_EXPIRED, "it may have been executed or not")
+
+        for change in (
+            lambda: mount.mkdir(ROOT, b"directory", 0o755, ME),
+            lambda: mount.rmdir(ROOT, b"gone"),
+            lambda: mount.symlink(ROOT, b"arrow", b"file", ME),
+            lambda: mount.rename(ROOT, b"file", ROOT, b"moved", 0),
+            lambda: mount.setattr(inode, NewAttributes(mode=0o600), None),
+            lambda: mount.setxattr(inode, b"user.name", b"value", 0),
+            lambda: mount.create(ROOT, b"new", 0o644, os.O_RDWR | os.O_CREAT | os.O_EXCL, ME),
+        ):
+            mount.wire.exchange = sleep
+            await change()
+            await mount.reaches(State.CONNECTED)
+        assert names(cluster) == [b"arrow", b"directory", b"moved", b"new"]
+        assert cluster.state.attributes(inode).mode == 0o600
+        assert cluster.state.xattr(inode, b"user.name") == b"value"
+        assert list(mount.local.conflicts.all()) == []
+
+
 @pytest.mark.parametrize("how", [{"silent": True}, {"deaf": True}])
 async def test_a_sync_in_flight_ends_here(autojump_clock, cluster, how):
     """The bytes are on this machine's disk, too."""

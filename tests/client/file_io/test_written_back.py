@@ -197,8 +197,36 @@ async def test_small_files_that_are_read_one_after_the_other_come_together(
             await mount.release(handle)
             await trio.sleep(0.01)
         found = calls(cluster)
-        assert found.count("GetContents") <= 3
-        assert found.count("GetContent") + found.count("Open") < 20
+        assert found.count("GetContents") < 10
+        assert found.count("GetContent") + found.count("Open") == 0
+
+
+async def test_who_reads_whole_directories_gets_each_with_its_first_file(
+    autojump_clock, cluster, on
+):
+    """As ``grep -r`` does. The kernel knows all names from the listings, and looks up none."""
+    async with on("nfs", "strict") as (maker, mount):
+        folders = []
+        for folder in range(10):
+            name = b"%d" % folder
+            folders.append((await maker.mkdir(ROOT, name, 0o755, ME)).attributes.inode)
+            for number in range(3):
+                made, opened = await maker.create(
+                    folders[-1], b"%d" % number, 0o644, RW | os.O_CREAT, ME
+                )
+                await maker.write(opened.handle, 0, b"%d bytes" % made.attributes.inode)
+                await maker.release(opened.handle)
+        calls(cluster)
+        for folder in folders:
+            handle = (await mount.opendir(folder)).handle
+            for _, known in await mount.readdir(handle, 0):
+                inode = known.attributes.inode
+                opened = await mount.open(inode, os.O_RDONLY)
+                assert bytes(await mount.read(opened.handle, 0, 99)) == b"%d bytes" % inode
+                await mount.release(opened.handle)
+        found = calls(cluster)
+        assert found.count("GetContents") <= len(folders) + 2
+        assert found.count("GetContent") == 0
 
 
 async def make_large(mount, cluster, data):

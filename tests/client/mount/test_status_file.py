@@ -1,5 +1,6 @@
 """Who serves a mount, how far it is, and what an unmount says about it."""
 
+import json
 import os
 import stat
 import subprocess
@@ -89,6 +90,32 @@ def test_a_note_about_the_next_mount_with_that_number_stays(runtime):
     assert status_file.status_of(MOUNT._replace(point="/other")) is not None
     second.close("")
     assert list(runtime.iterdir()) == []
+
+
+def test_commands_find_the_new_mount_while_the_last_one_with_that_number_ends(runtime):
+    """Each process has a socket of its own: the old one neither answers for the new one, nor
+    removes its socket."""
+    old = status_file.StatusFile(MOUNT._replace(point="/other"), "kernel")
+    old.socket.touch()
+    server = Server(runtime)
+    with server.process:
+        found = status_file.socket_of(MOUNT)
+        assert str(server.process.pid) in found.name
+        assert found != old.socket
+        found.touch()
+        server.process.kill()
+    status_file.StatusFile(MOUNT, "kernel").close("")
+    assert list(runtime.iterdir()) == [old.socket], "that of a killed process goes"
+
+
+def test_a_mount_of_an_older_release_has_its_socket_beside_the_status(runtime):
+    note = status_file.StatusFile(MOUNT, "kernel")
+    (file,) = runtime.iterdir()
+    words = json.loads(file.read_text())
+    del words["socket"]
+    file.write_text(json.dumps(words))
+    assert status_file.socket_of(MOUNT) == file.with_suffix(".sock")
+    note.close("")
 
 
 def test_the_last_word_can_be_read_when_the_note_is_gone(server):

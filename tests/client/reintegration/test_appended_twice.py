@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from tidefs.client.disconnected.connectivity import Order
 from tidefs.client.disconnected.logged import request_of
 from tidefs.client.reintegration.batch import Batches
 from tidefs.client.reintegration.merge import Merger
@@ -29,8 +30,18 @@ def lost(monkeypatch):
     return actions
 
 
-@pytest.mark.parametrize("way", ["in place", "replaced"])
-async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way):
+async def save(laptop, way, data):
+    """As editors do: the old file, or a new one in place of it."""
+    await laptop.put(F if way == "in place" else "/new", data)
+    if way != "in place":
+        await laptop.move("/new", F)
+
+
+@pytest.mark.parametrize(
+    ("others_way", "way"),
+    [("in place", "in place"), ("in place", "replaced"), ("replaced", "replaced")],
+)
+async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way, others_way):
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
         await anna.leave()
@@ -41,12 +52,8 @@ async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way)
         ((_, change),) = anna.local.log.all()
         assert change.is_unclear
         await bert.remote.call(request_of(change), [b"1\n2\n"])
-        await bert.put(F, b"1\n2\n3\n")
-        if way == "in place":
-            await anna.put(F, b"1\n2\n4\n")
-        else:
-            await anna.put("/new", b"1\n2\n4\n")
-            await anna.move("/new", F)
+        await save(bert, others_way, b"1\n2\n3\n")
+        await save(anna, way, b"1\n2\n4\n")
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"1\n2\n3\n4\n"}
         assert not anna.conflicts()
@@ -204,3 +211,89 @@ async def test_what_was_merged_is_read_whole_before_all_is_sent(autojump_clock, 
         monkeypatch.setattr(Merger, "carry_out", looked)
         await anna.come_back()
         assert found == [b"1\n2\n", b"1\n3\n2\n"]
+
+
+async def test_two_answers_are_lost_one_after_the_other(autojump_clock, two, lost, monkeypatch):
+    """The first one when the link broke, and the servers had not got the bytes; the second one when
+    they were merged with those of others."""
+
+    async def nothing(self, is_due):
+        return 0
+
+    monkeypatch.setattr(Batches, "send", nothing)
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        emulator = anna.servers._emulator
+        store = emulator.store
+        emulator.store = lambda *args, **more: store(*args, **(more | {"is_unclear": True}))
+        await anna.put(F, b"1\n2\n")
+        del emulator.store
+        await anna.put(F, b"1\n2\n3\n")
+        await bert.put(F, b"1\n0\n")
+
+        async def append():
+            await anna.put(F, b"1\n2\n3\n4\n")
+
+        lost.append(append)
+        await anna.come_back()
+        assert not lost
+        assert await anna.tree() == await bert.tree() == {F: b"1\n0\n2\n3\n4\n"}
+        assert not anna.conflicts()
+
+
+async def test_more_is_appended_here_while_the_merged_text_is_sent(
+    autojump_clock, two, monkeypatch
+):
+    exchange, written = FakeMeta.exchange, []
+
+    async def nothing(self, is_due):
+        return 0
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if isinstance(request, Publish) and not written:
+            written.append(request)
+            await anna.put(F, b"1\n2\n4\n")
+        return await exchange(self, request, payload, session=session)
+
+    monkeypatch.setattr(Batches, "send", nothing)
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        await anna.put(F, b"1\n2\n")
+        await bert.put(F, b"1\n3\n")
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        assert written
+        assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n4\n"}
+        assert not anna.conflicts()
+
+
+async def test_the_mount_is_killed_while_the_merged_text_is_sent(autojump_clock, two, monkeypatch):
+    """The next one has what was written here, and no part of what the others have."""
+    exchange, sending = FakeMeta.exchange, trio.Event()
+
+    async def nothing(self, is_due):
+        return 0
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if isinstance(request, Publish) and not sending.is_set():
+            sending.set()
+            await trio.sleep_forever()
+        return await exchange(self, request, payload, session=session)
+
+    monkeypatch.setattr(Batches, "send", nothing)
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        await anna.put(F, b"1\n2\n")
+        await bert.put(F, b"1\n3\n")
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        anna.servers.connectivity.order = Order.NONE
+        await sending.wait()
+        anna.kill()
+        await anna.start()
+        assert await anna.get(F) == b"1\n2\n"
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n"}
+        assert not anna.conflicts()

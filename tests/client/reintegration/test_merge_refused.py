@@ -1,7 +1,12 @@
 """What the servers do not take is in the list, in words, and its bytes are kept here."""
 
 import pytest
+import trio
+from tidefs.client.reintegration.batch import Batches
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import Publish
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
+from tidefs.tests.client.conftest import FakeMeta
 from tidefs.tests.client.reintegration.test_merge_table import D, F
 
 LARGE = bytes(range(1, 251)) * 100
@@ -76,3 +81,28 @@ async def test_permissions_that_were_revoked(autojump_clock, two, path):
         assert await anna.tree() == before | beside
         if path != F:
             assert kept(anna, listed[path]) == b"anna"
+
+
+async def test_servers_that_have_no_room_for_a_while(autojump_clock, two, monkeypatch):
+    """Deleted files give theirs back late, so changes wait for it."""
+    exchange, refused = FakeMeta.exchange, []
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if isinstance(request, Publish) and trio.current_time() < until:
+            refused.append(request)
+            raise TideError(Code.NO_SPACE, "no chunkserver has room")
+        return await exchange(self, request, payload, session=session)
+
+    async def nothing(self, is_due):
+        return 0
+
+    monkeypatch.setattr(Batches, "send", nothing)
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/new", b"anna")
+        until = trio.current_time() + 10
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        assert refused
+        assert await bert.tree() == {"/new": b"anna"}
+        assert not anna.conflicts()

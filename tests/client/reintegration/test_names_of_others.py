@@ -1,5 +1,6 @@
 """Names that others have made, and that this machine did not know when it lost the servers."""
 
+from tidefs.client.cache.listings import NAMES_OF_ONE_LOOKUP
 from tidefs.client.disconnected.connectivity import Order
 
 
@@ -7,6 +8,8 @@ async def test_a_name_that_was_not_known_is_not_replaced(two):
     """This machine knew the newest version of the directory, but not all names in it."""
     async with two() as (anna, bert):
         await anna.mkdir("/d")
+        for number in range(NAMES_OF_ONE_LOOKUP):  # else she lists it when she looks one up
+            await anna.mkdir(f"/d/{number}")
         await anna.tree()
         await bert.put("/d/report", b"by bert")
         await anna.put("/d/other", b"by anna")
@@ -40,5 +43,20 @@ async def test_a_new_file_of_others_stays_in_sight_when_it_was_written_here(two)
         await anna.remove("/d/report")
         assert set(await anna.tree()) == {"/d", "/d/other"}
         anna.servers.connectivity.order = Order.NONE
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree()
+
+
+async def test_an_old_listing_does_not_outlast_the_time_without_servers(two):
+    """This machine knew that a directory had changed, and not how, when it lost the servers."""
+    async with two() as (anna, bert):
+        await anna.mkdir("/d")
+        await anna.put("/d/old", b"old")
+        await anna.tree()
+        await bert.put("/d/new", b"new")
+        await anna.look("/d")
+        anna.servers.connectivity.order = Order.DISCONNECT
+        anna.servers.decide()
+        assert "/d/new" not in await anna.tree()
         await anna.come_back()
         assert await anna.tree() == await bert.tree()

@@ -3,6 +3,7 @@
 import pytest
 import trio
 from tidefs.client.disconnected.connectivity import Order, State
+from tidefs.client.disconnected.logged import request_of
 from tidefs.client.reintegration import batch
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
@@ -50,6 +51,30 @@ async def test_the_bytes_of_large_files_are_there_before_their_names(autojump_cl
         assert kinds.count(meta.Publish) == 0
         found = await bert.tree()
         assert found == {"/old": LARGE} | {f"/{one}": LARGE + b"%d" % one for one in range(8)}
+
+
+async def test_a_file_that_was_written_again_while_it_was_sent_in_vain(autojump_clock, two, caplog):
+    """Both changes of its bytes, and a later one of its permissions, are in one batch."""
+    async with two() as (anna, bert):
+        await anna.put("/f", b"1")
+        await anna.leave()
+        await anna.put("/f", b"12")
+        log = anna.local.log
+        log.hand_out([number for number, _ in log.all()])
+        await anna.put("/f", b"123")
+        await anna.chmod("/f", 0o600)
+        log.sent()
+        assert [type(request_of(change)) for _, change in log.all()] == [
+            meta.Publish,
+            meta.Publish,
+            meta.SetAttributes,
+        ]
+        before = len(anna.cluster.calls)
+        await anna.come_back()
+        assert sent(anna.cluster, before).count(Reintegrate) == 1
+        assert await bert.tree() == {"/f": b"123"}
+        assert (await bert.look("/f")).mode & 0o777 == 0o600
+    assert not caplog.records
 
 
 async def test_a_lost_connection_costs_few_bytes_of_large_files(autojump_clock, two, monkeypatch):

@@ -7,9 +7,10 @@ from tidefs.client.reintegration import batch
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
+from tidefs.fs.messages.meta import Change, CloseSession, SetAttributes
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.fs.messages.volumes import Settings, SetVolume
-from tidefs.tests.client.conftest import FakeCluster
+from tidefs.tests.client.conftest import FakeCluster, FakeMeta
 from tidefs.tests.client.reintegration.conftest import laptops
 
 SECRET = b"secret"
@@ -71,6 +72,32 @@ async def test_new_bytes_are_never_seen_by_old_permissions(
         assert there.mode & 0o777 == 0o600
         assert there.uid == (7 if close is chown else 1000)
         assert not anna.conflicts()
+
+
+async def test_a_file_that_was_closed_to_others_here_can_still_be_written(
+    autojump_clock, monkeypatch
+):
+    """The answer is lost: then nobody else has taken the permissions away."""
+    exchange, lost = FakeMeta.exchange, []
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        reply = await exchange(self, request, payload, session=session)
+        if isinstance(request, SetAttributes) and request.mode == 0 and not lost:
+            lost.append(request)
+            raise TideError(Code.NOT_CACHED, "the answer is lost")
+        return reply
+
+    async with laptops("anna", cluster=FakeCluster()) as (anna,):
+        await anna.put("/f", b"public")
+        await anna.leave()
+        await anna.put("/f", SECRET)
+        await chmod_and_label(anna.user)
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        assert lost
+        assert not anna.conflicts()
+        assert await anna.get("/f") == SECRET
+        assert (await anna.look("/f")).mode == 0o600
 
 
 @pytest.mark.parametrize("more", [False, True])
@@ -148,3 +175,27 @@ async def test_a_batch_that_is_refused_as_a_whole_goes_one_by_one(autojump_clock
         cluster.weather.call_failures[Reintegrate] = [TideError(Code.TOO_LARGE, "a batch")]
         await anna.come_back()
         assert await anna.tree() == {"/a": b"1", "/b": b"2"}
+
+
+async def test_what_was_in_flight_when_the_mount_died_does_not_arrive_later(
+    autojump_clock, two, monkeypatch
+):
+    """The session in which it was asked for ends before anything else is sent."""
+    requests, exchange = [], FakeMeta.exchange
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        requests.append(request)
+        return await exchange(self, request, payload, session=session)
+
+    async with two() as (anna, _):
+        session = anna.remote.session
+        await anna.leave()
+        await anna.put("/f", b"anna")
+        anna.kill()
+        await anna.start()
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        ended = requests.index(CloseSession(session))
+        changes = [at for at, one in enumerate(requests) if isinstance(one, Change | Reintegrate)]
+        assert changes
+        assert ended < changes[0]

@@ -125,9 +125,9 @@ async def test_a_slow_replica_is_hedged(autojump_clock):
 
 async def test_a_read_without_a_task_asks_one_replica_that_is_connected(autojump_clock):
     async with cluster(2) as c:
-        assert c.client.start_read(c.place(handle=8), 0, 5) is None
+        assert c.client.start_read(c.place(handle=8), 0, 5, 1) is None
         assert await c.read(handle=8) == DATA
-        assert b"".join(await c.client.start_read(c.place(handle=8), 0, 12)) == DATA + bytes(2)
+        assert b"".join(await c.client.start_read(c.place(handle=8), 0, 12, 1)) == DATA + bytes(2)
         assert [len(server.of(ReadChunk)) for server in c.servers] == [2, 0]
 
 
@@ -137,7 +137,7 @@ async def test_a_read_without_a_task_does_not_wait_for_a_slow_replica(autojump_c
         c.servers[0].rules.append(always(ReadChunk, SILENCE))
         start = trio.current_time()
         with pytest.raises(TideError) as raised:
-            await c.client.start_read(c.place(handle=8), 0, 10)
+            await c.client.start_read(c.place(handle=8), 0, 10, 1)
         assert raised.value.code is Code.TIMED_OUT
         assert trio.current_time() - start == pytest.approx(READ_HEDGE_MS / 1000, abs=0.1)
         assert await c.read(handle=8) == DATA

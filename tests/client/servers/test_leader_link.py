@@ -384,6 +384,7 @@ class Letting:
         self.recalled_inodes: list[list[int]] = []
         self.may = trio.Event()
         self.forgot_s: list[float] = []
+        self.expired_sessions: list[int] = []
 
     def recalled(self, inodes: list[int]) -> Awaitable[None]:
         self.recalled_inodes.append(inodes)
@@ -391,7 +392,8 @@ class Letting:
 
     def linked(self) -> None: ...
 
-    def expired(self, session: int) -> None: ...
+    def expired(self, session: int) -> None:
+        self.expired_sessions.append(session)
 
     def claims(self) -> list[int]:
         self.forgot_s.append(trio.current_time())
@@ -451,3 +453,26 @@ async def test_a_lease_runs_on_while_the_machine_sleeps(autojump_clock):
         resumed = len(house.metas["a"].of(ResumeSession))
         await trio.sleep(10)
         assert len(house.metas["a"].of(ResumeSession)) == resumed
+
+
+async def test_who_is_shut_out_fails_and_forgets_what_is_cached(autojump_clock, caplog):
+    refusal = TideError(Code.ACCESS_DENIED, "this machine has no access any more")
+    async with house_of("a", "b", "c") as house:
+        await house.works()
+        events, session = Letting(), house.client.session
+        house.client.listen(events)
+        house.metas["a"].refuses = refusal
+        house.metas["a"].cut()
+        with trio.move_on_after(10):
+            await house.works()
+        assert not events.expired_sessions, "one server may have a wrong clock"
+        house.metas["b"].refuses = refusal
+        house.metas["b"].cut()
+        with pytest.raises(TideError, match="no access any more"), trio.fail_after(7):
+            await house.works()
+        assert events.expired_sessions == [session]
+        for meta in house.metas.values():
+            meta.refuses = None
+        await until(lambda: house.client.session != session)
+        assert await house.works() < 0.1, "it may have got access again"
+    assert caplog.text.count("closing the connection: this machine has no access") <= 2

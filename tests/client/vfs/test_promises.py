@@ -119,6 +119,36 @@ async def test_what_was_opened_so_is_told_on_a_new_connection(autojump_clock, cl
         await strict.release(handle)
 
 
+async def test_a_small_directory_is_known_after_one_lookup(autojump_clock, cluster, on):
+    async with on("nfs", "strict") as (first, second):
+        folder = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        for at in range(5):
+            await first.mkdir(folder, b"%d" % at, 0o755, ME)
+        assert (await second.lookup(ROOT, b"folder")).attributes.inode == folder
+        names(cluster)
+        found = await second.lookup(folder, b"3")
+        assert names(cluster) == ["ReadDirectory"]
+        assert second.known_to_answer("lookup", folder, b"4").attributes.inode > 0
+        there = second.known_to_answer("lookup", found.attributes.inode, b"..")
+        assert there.attributes.inode == folder
+        with pytest.raises(TideError):
+            second.known_to_answer("lookup", folder, b"5")
+        handle = (await second.opendir(folder)).handle
+        assert len(second.known_to_answer("readdir", handle, 0)) == 5
+        assert not names(cluster)
+
+
+async def test_a_lookup_leaves_alone_what_others_write_beside_it(autojump_clock, cluster, on):
+    """A listing would wait until the writer has sent what nobody has asked for."""
+    async with on("strict", "strict") as (first, second):
+        await new_file(first, b"bytes", b"beside")
+        await first.mkdir(ROOT, b"wanted", 0o755, ME)
+        await second.getattr(ROOT, None)
+        names(cluster)
+        await second.lookup(ROOT, b"wanted")
+        assert names(cluster) == ["ReadDirectory", "Lookup"]
+
+
 async def test_an_absent_name_is_absent_whatever_others_do_elsewhere(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
         folder = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode

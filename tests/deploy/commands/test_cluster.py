@@ -10,7 +10,7 @@ import trio
 from click.testing import CliRunner
 from tidefs.deploy.admin import group_view, membership, rpc_client, target
 from tidefs.deploy.admin.group_view import GroupObserver
-from tidefs.deploy.admin.rpc_client import run_with_client
+from tidefs.deploy.admin.rpc_client import Way, run_with_client
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
@@ -167,7 +167,7 @@ def test_whose_address_is_anothers_now_is_down(group_of):
     async def look(client):
         return await GroupObserver(client, [lost, group.members[0].place], []).observe()
 
-    view = run_with_client(CLUSTER, look)
+    view = run_with_client(Way(CLUSTER), look)
     assert view.find(9).status is None
     assert f"is now the address of server {group.members[2].id}" in view.find(9).why
     assert view.up() == {1, 2, 3}
@@ -185,7 +185,7 @@ def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeyp
     monkeypatch.setattr(
         target, "observer_of", lambda cluster, client: GroupObserver(client, observer, [])
     )
-    monkeypatch.setattr(target.Target, "cluster_id", CLUSTER)
+    monkeypatch.setattr(target, "way_to", lambda cluster: Way(CLUSTER))
     words = ["cluster", "remove", str(cluster.folder), *(one.name for one in new)]
     result = CliRunner().invoke(tidefs, words)
     assert result.exit_code == 0, result.output

@@ -4,14 +4,13 @@ import json
 
 import pytest
 import trio
-from tidefs.deploy.admin.rpc_client import run_with_client
+from tidefs.deploy.admin.rpc_client import Way, run_with_client
 from tidefs.deploy.commands.locks import lock_reports
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import Shape
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import LOCK_END, NAMES_LOOKED_AT_MAX
-from tidefs.fs.messages.hello import ANY_CLUSTER
 from tidefs.fs.messages.locks import Lock, LockKind, SetLock
 from tidefs.fs.messages.meta import (
     Change,
@@ -94,7 +93,7 @@ def group(stage):
             two = await Session(client, addresses, "beta").open()
             return await work(one, two)
 
-        return run_with_client(ANY_CLUSTER, with_sessions)
+        return run_with_client(Way(), with_sessions)
 
     cluster.run = run
     return cluster

@@ -103,7 +103,7 @@ def test_a_crash_while_making_it_leaves_nothing_in_the_way(tmp_path):
 @pytest.mark.parametrize(
     ("old", "new_text", "words"),
     [
-        ("version = 2", "version = 3", "use the version that wrote it"),
+        ("version = 2", "version = 5", "use the version that wrote it"),
         ("version = 2", "version = 0", "version is 0"),
         ("version = 2", "", "version"),
         ("replicas = 3", "replicas = 4", "4 copies need as many chunkservers"),

@@ -183,7 +183,7 @@ def test_short_reads_wait_in_place_only_while_the_disk_is_fast(disk, monkeypatch
     content = bytes(range(256)) * 2048
     file.write(0, [content])
     monkeypatch.setattr(disk_real.RealFile, "_read_cached", lambda *_: 0)
-    assert file.read_nowait(0, 5000) is None
+    assert file.read_nowait(0, 5000) == content[:5000], "nobody knows yet that it is slow"
     calls = Syncs(monkeypatch)
     calls.pace = disk._device.reads
     calls.take(80)

@@ -126,6 +126,24 @@ async def test_a_socket_file_of_a_dead_server_is_replaced_that_of_a_live_one_is_
     assert not (tmp_path / "s").exists()
 
 
+async def test_the_successor_of_a_server_keeps_its_socket_file(tmp_path, monkeypatch):
+    """It may start to listen while the old one is closing."""
+    path = tmp_path / "sock"
+    listener = await NETWORK.listen(f"unix:{path}")
+    successors = []
+
+    def bind(closing):
+        path.unlink(missing_ok=True)
+        successors.append(socket.socket(socket.AF_UNIX))
+        successors[-1].bind(str(path))
+
+    monkeypatch.setattr(network_real.trio.lowlevel, "notify_closing", bind)
+    listener.close()
+    assert len(successors) == 1
+    assert path.is_socket()
+    successors[0].close()
+
+
 async def test_nobody_there(tmp_path):
     names()
     for address in (

@@ -1,12 +1,14 @@
 """The protocol without a socket: two ends joined by hand, time by argument."""
 
 import pytest
+from tidefs.fs.attributes import Attributes
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import WAITING_CALLS_MAX
 from tidefs.fs.messages.base import Done, as_sent
 from tidefs.fs.messages.chunk import ChunkData, Heartbeat, ReadChunk
 from tidefs.fs.messages.hello import ANY_CLUSTER, Hello
+from tidefs.fs.messages.meta import Layout
 from tidefs.fs.rpc import connection as connection_module
 from tidefs.fs.rpc.connection import ERROR, HELLO, REPLY, REQUEST, Connection, Mutation, State
 from tidefs.fs.rpc.frames import EMPTY, Frame, FrameReader
@@ -454,3 +456,10 @@ def test_a_field_that_the_other_side_does_not_know(rate):
     ends.flow()
     assert [asked.request for asked in ends.asked] == [BEAT]
     assert as_sent(Grown(10, 5, rate)) == ((10, 5) if rate == 0 else (10, 5, 5))
+
+
+def test_a_last_list_is_not_sent_while_it_is_empty():
+    """A release without the field would refuse it."""
+    attributes = Attributes(*range(1, 15))
+    assert len(as_sent(Layout(attributes, []))) == 2
+    assert len(as_sent(Layout(attributes, [], [b"capability"]))) == 3

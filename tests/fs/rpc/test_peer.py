@@ -384,6 +384,21 @@ async def test_mismatches_are_refused_in_words_on_both_sides(address, caplog):
     assert caplog.text.count("the client belongs to cluster 'lake'") == 1, "said by one side, once"
 
 
+async def test_who_is_refused_after_the_handshake_is_logged_once(address, caplog):
+    def refuse(peer):
+        raise TideError(Code.ACCESS_DENIED, "not you")
+
+    async def ask(there, nursery):
+        peer = await connect(PORTS, there, CLIENT.hello(), no_requests, nursery)
+        await peer.call(BEAT)
+
+    async with serving(address, answers, on_open=refuse) as (there, nursery):
+        for _ in range(3):
+            with pytest.raises(TideError, match="not you"):
+                await ask(there, nursery)
+    assert caplog.text.count("not you") == 1
+
+
 async def test_a_client_that_knows_no_cluster_takes_the_servers_word(address):
     async with serving(address, answers) as (there, nursery):
         hello = CLIENT._replace(cluster="").hello()

@@ -183,6 +183,18 @@ def test_copies_that_are_stale_or_damaged_are_of_no_use():
     assert (need.copies, need.missing, need.useless, need.holders) == (1, 2, (2, 3), (1,))
 
 
+def test_damaged_copies_are_put_together_where_there_are_no_others():
+    servers = holding({1: 5, 2: 5, 3: 5, 4: 4})
+    for number in (1, 2, 3):
+        servers.damaged(number, 10, Damage(5, number))
+    need = need_of(10, 5, servers.holders(10), 3, nobody)
+    assert (need.copies, need.missing, need.useless, need.holders) == (1, 3, (1, 2, 3, 4), ())
+    assert {order.target for order in orders_for([need], candidates(3))} <= {1, 2, 3}
+    for number in (1, 2, 3):
+        servers.drops(number, 10)
+    assert need_of(10, 5, servers.holders(10), 3, nobody).copies == 0, "a stale one is no help"
+
+
 def test_who_is_only_restarted_is_waited_for():
     servers = holding({1: 5, 2: 5, 3: 5})
     servers.disconnected(3, 0)

@@ -57,3 +57,14 @@ def test_they_are_taken_some_at_a_time():
     found.add(5)
     found.clear()
     assert (len(found), list(found)) == (0, [])
+
+
+def test_a_part_of_a_set():
+    chance = random.Random(4)
+    for _ in range(100):
+        handles = set(some(chance))
+        first, last = sorted(chance.sample([*sorted(handles), 1, 1 << 63], 2))
+        part = HandleSet(handles).between(first, last)
+        wanted = sorted(handle for handle in handles if first <= handle <= last)
+        assert (part.lowest(99), len(part)) == (wanted, len(wanted))
+        assert part.lowest(2) == wanted[:2]

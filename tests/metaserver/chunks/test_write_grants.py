@@ -183,6 +183,18 @@ async def test_a_failed_replica_is_left_out_of_the_next_grant(server):
     assert await client.layout(inode, write=True) == [found], "a late report changes nothing"
 
 
+async def test_a_write_that_fails_because_the_chunk_is_copied_is_no_fault_of_a_replica(server):
+    """Otherwise that replica would miss the next writes, and have to be copied again, and so on."""
+    servers = await chunkservers(server, 4)
+    client, inode, place = await written_file(server, servers)
+    lost, other = (one for one in servers if one.number in [r.server for r in place.replicas[:2]])
+    lost.stop()
+    await until(lambda: sum(place.handle in one.chunks for one in servers) == 4)
+    await client.call(meta.ReportFailure(place.handle, place.version, [other.number]))
+    (granted,) = await client.layout(inode, write=True)
+    assert numbers(granted) == {11, 12, 13, 14} - {lost.number}
+
+
 async def test_nothing_is_written_at_a_version_that_another_server_may_have_taken(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)

@@ -14,6 +14,7 @@ from tidefs.metaserver.replication.peers import snapshot_file, snapshot_receiver
 from tidefs.metaserver.replication.peers.snapshot_file import IncomingSnapshot, unfinished
 from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiver
 from tidefs.metaserver.replication.peers.snapshot_sender import SnapshotSender
+from tidefs.metaserver.storage.changed_keys import ChangedKeys
 from tidefs.metaserver.storage.checkpoint import Checkpoints
 from tidefs.tests.metaserver.fake_disk import FakeDisk
 from tidefs.tests.metaserver.members import CLUSTER, members_of, until
@@ -37,6 +38,7 @@ class FakeStore:
 
     def __init__(self, disk, content):
         self._disk, self._content = disk, content
+        self.changed = ChangedKeys()
 
     async def copy_to(self, path):
         file = self._disk.open(path, create=True)

@@ -6,6 +6,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.hello import Hello
+from tidefs.fs.ports.clock import RealClock
 from tidefs.metaserver.raft.contract import Role
 from tidefs.metaserver.service.router import Router
 
@@ -48,7 +49,7 @@ class FakeTerm:
 class FakeIncoming:
     def __init__(self, request, role="client"):
         self.request = request
-        self.peer = types.SimpleNamespace(remote=Hello(1, 1, "c", role, 2))
+        self.peer = types.SimpleNamespace(remote=Hello(1, 1, "c", role, 2), speaker=None, name="c")
         self.replies = []
 
     def reply(self, message, payload=()):
@@ -84,7 +85,7 @@ def driver(cluster):
 
 @pytest.fixture
 def router(driver):
-    return Router(driver, FakeGroup(), FakeReceiver(), FakeView())
+    return Router(driver, FakeGroup(), FakeReceiver(), FakeView(), RealClock())
 
 
 GET = meta.GetAttributes(1)

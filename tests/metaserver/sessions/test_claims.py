@@ -67,6 +67,30 @@ async def test_who_asks_waits_until_the_holder_was_recalled(server, nursery, ann
         assert answer.attributes.size == 5
 
 
+@pytest.mark.parametrize("asks", [meta.Open, meta.GetLayout])
+async def test_a_session_that_ends_while_it_waits_gets_nothing(
+    server, nursery, ann, bob, inode, asks
+):
+    """Nobody would ever close or free it: the file would be kept for good once it is removed."""
+    question = meta.Open(inode, 0) if asks is meta.Open else meta.GetLayout(inode, 0, 1, True)
+    assert await ann.claim(inode)
+    ann.holds_back = True
+    asked = Task(nursery, refused, Code.SESSION_EXPIRED, bob.call(question))
+    await until(lambda: ann.held_back)
+    await bob.call(meta.CloseSession(bob.session))
+    ann.answer_all()
+    await asked.over()
+
+
+async def test_who_asks_unhindered_is_refused_and_nobody_recalled(ann, bob, inode):
+    question = meta.ReadDirectory(1, 0, 10, unhindered=True)
+    assert len((await bob.call(question)).entries) == 1
+    assert await ann.claim(inode)
+    await refused(Code.WOULD_BLOCK, bob.call(question))
+    assert ann.recalled == []
+    assert len((await ann.call(question)).entries) == 1, "it holds that itself"
+
+
 async def test_who_has_no_session_waits_as_well(server, nursery, ann, inode):
     assert await ann.claim(inode)
     ann.holds_back = True

@@ -8,7 +8,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHUNK_BYTES, LOCK_END
-from tidefs.fs.messages import locks, meta, modlog, promises, volumes
+from tidefs.fs.messages import access, locks, meta, modlog, promises, snapshots, volumes
 from tidefs.fs.messages.base import METHODS
 from tidefs.metaserver.sessions.read_write_sets import (
     READ_SETS,
@@ -18,7 +18,13 @@ from tidefs.metaserver.sessions.read_write_sets import (
     reply_set,
     write_set,
 )
-from tidefs.metaserver.state.entries import ReserveHandles
+from tidefs.metaserver.state.entries import (
+    CorrectCounts,
+    CorrectRecords,
+    RaiseNumbers,
+    Reconnect,
+    ReserveHandles,
+)
 from tidefs.metaserver.state.read_requests import READS
 
 HERE = "tidefs."
@@ -136,6 +142,19 @@ BUILDERS = {
     ),
     volumes.MountVolume: st.builds(volumes.MountVolume, INODES, st.just(0) | DIRECTORIES, NAMES),
     volumes.RemoveVolume: st.builds(volumes.RemoveVolume, INODES, st.booleans()),
+    snapshots.CreateSnapshot: st.builds(snapshots.CreateSnapshot, DIRECTORIES, NAMES),
+    snapshots.RemoveSnapshot: st.builds(snapshots.RemoveSnapshot, DIRECTORIES, NAMES),
+    snapshots.SetSchedule: st.builds(
+        snapshots.SetSchedule, DIRECTORIES, st.integers(0, 2), st.integers(0, 2)
+    ),
+    snapshots.SetTrash: st.builds(snapshots.SetTrash, st.just(0), st.sampled_from([0, 9])),
+    access.AddAccess: st.just(access.AddAccess(access.Access(5, "laptop"))),
+    access.RemoveAccess: st.just(access.RemoveAccess("laptop")),
+    # What they correct is not wrong here: `tests/metaserver/state/test_check.py` has damage.
+    CorrectRecords: st.just(CorrectRecords([])),
+    Reconnect: st.builds(Reconnect, INODES, st.just(b""), st.just(0), st.just(b"")),
+    CorrectCounts: st.just(CorrectCounts(0, 0, 0, 0, 0, [])),
+    RaiseNumbers: st.just(RaiseNumbers(1, 1)),
 }
 
 
@@ -164,7 +183,14 @@ def test_each_change_says_what_it_touches():
 
 def test_each_read_says_what_it_asks_about():
     """But for those that tell nothing about an inode that a session could hold alone."""
-    about_none = {"FindNames", "GetSessionLocks", "ListVolumes"}
+    about_none = {
+        "FindNames",
+        "GetSessionLocks",
+        "ListVolumes",
+        "ListAccess",
+        "ListSnapshots",
+        "ListChanges",
+    }
     assert {read.__name__ for read in READS if read not in READ_SETS} == about_none
 
 

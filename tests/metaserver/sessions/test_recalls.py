@@ -513,3 +513,18 @@ async def test_a_lock_recalls_what_is_held_alone_and_nothing_else(server):
     assert await ann.claim(inode)
     await carl.change(lock(exclusive=False))
     assert ann.recalled == [[inode]]
+
+
+async def test_who_was_told_that_its_session_is_over_changes_nothing_more_in_it(server, nursery):
+    """It may have done the same anew, in its next session."""
+    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    await ann.promised(1)
+    ann.holds_back = True
+    nursery.start_soon(refused, Code.DISCONNECTED, bob.create("made"))
+    await until(lambda: ann.held_back)
+    never_held = 1
+    await refused(Code.SESSION_EXPIRED, bob.resume(claims=[never_held]))
+    ann.answer_all()
+    carl = await server.client()
+    await carl.create("after that")
+    await refused(Code.NO_ENTRY, carl.call(meta.Lookup(1, b"made")))

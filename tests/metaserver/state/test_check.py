@@ -18,8 +18,10 @@ from tidefs.fs.messages.meta import (
     Unlink,
 )
 from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.metaserver.sessions.read_write_sets import write_set
 from tidefs.metaserver.state import keys
-from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.check.invariants import check, findings
+from tidefs.metaserver.state.check.repair import next_repairs
 from tidefs.metaserver.state.entries import ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord
 from tidefs.metaserver.state.tables.dentries import Dentry
@@ -171,12 +173,48 @@ DAMAGES = {
 }
 
 
+def attributes(house):
+    """Those of all inodes, by number."""
+    return {inode.number: inode.attributes() for inode in house.state.tables.inodes.all()}
+
+
+def repair(house):
+    """As a leader does: by entries of the log, until there is nothing to do. Who has cached what is
+    corrected hears of it."""
+    for _ in range(9):
+        repairs = next_repairs(findings(house.state.tables))
+        if not repairs:
+            return
+        for change in repairs:
+            told, before = write_set(house.state, change), attributes(house)
+            house.apply(change)
+            after = attributes(house)
+            assert {one for one in before if before[one] != after.get(one)} <= {*told}
+    raise AssertionError(check(house.state))
+
+
 @pytest.mark.parametrize("damage", DAMAGES.values(), ids=DAMAGES.keys())
 def test_damage_is_found(house, damage):
     damage(house.state.tables)
-    findings = check(house.state)
-    assert findings
-    assert all(isinstance(finding, str) and finding for finding in findings)
+    assert all(check(house.state))
+    assert check(house.state)
+
+
+FOR_A_PERSON = {
+    *("inline of a directory", "inline of a file with chunks", "removed volume that is mounted"),
+    *("nonce", "slot", "inodes of two logs", "inodes of a log that were never given"),
+    *("an access list that is none", "an access list that says nothing", "an empty default list"),
+    *("an access list of a link", "a default list of a file"),
+}
+"""Which of two things is right is not known, or they are no names, links or counters."""
+
+
+@pytest.mark.parametrize("name", DAMAGES)
+def test_damage_is_repaired(house, name):
+    DAMAGES[name](house.state.tables)
+    repair(house)
+    left = findings(house.state.tables)
+    assert [bool(finding.remedy) for finding in left] == [True] * (name in FOR_A_PERSON)
 
 
 def test_a_ring_of_directories(house):
@@ -188,6 +226,10 @@ def test_a_ring_of_directories(house):
     for inode in (root, outer, inner):
         tables.inodes.put(inode)
     assert check(house.state) == [
-        f"directory {DIRECTORY} cannot be reached from a root",
-        f"directory {BELOW} cannot be reached from a root",
+        f"directory {DIRECTORY}: it cannot be reached from a root",
+        f"directory {BELOW}: it cannot be reached from a root",
     ]
+    repair(house)
+    assert check(house.state) == []
+    home = house.state.lookup(1, b"lost+found").attributes.inode
+    assert [entry.name for entry in house.state.listing(home, 0, 9).entries] == [b"inode-2"]

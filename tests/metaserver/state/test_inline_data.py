@@ -78,7 +78,18 @@ class House:
 
     async def write(self, place, offset, data):
         request = chunk.WriteChunk(place.handle, place.version, offset, place.fresh, 0, [])
-        await self.peer.call(request, payload=[data])
+
+        async def is_taken():
+            """Not before the chunkserver has heard all that the leader answers at registration."""
+            try:
+                await self.peer.call(request, payload=[data])
+            except TideError as error:
+                if error.code != Code.UNAVAILABLE:
+                    raise
+                return False
+            return True
+
+        await eventually(is_taken)
 
     async def expire(self, witness):
         """Until all sessions but one are over."""

@@ -438,8 +438,7 @@ def tables(cluster, inode, processes):
 
 
 def findings(tables):
-    inodes = {inode.number for inode in tables.inodes.all()}
-    return " / ".join(locks.lock_findings(tables, inodes))
+    return " / ".join(locks.lock_findings(tables))
 
 
 def test_a_lost_wake_up_is_found(tables, inode, processes):

@@ -22,16 +22,21 @@ async def test_members_make_theirs_in_turn(tmp_path, nursery):
     for number in range(3 * EVERY):
         await client.create(f"f{number}")
 
+    def indexes(member):
+        """Of checkpoints, and of what was added to them."""
+        disk = member.disk
+        folders = disk.names("checkpoints") if disk.exists("checkpoints") else []
+        names = [name for folder in folders for name in disk.names(f"checkpoints/{folder}")]
+        added = [name.removeprefix("changes-") for name in names]
+        return [int(name) for name in [*folders, *added] if name.isdecimal()]
+
     async def made():
-        return all(
-            member.disk.exists("checkpoints") and len(member.disk.names("checkpoints")) == 2
-            for member in group.up()
-        )
+        return all(len(indexes(member)) >= 2 for member in group.up())
 
     await eventually(made)
     for place, member in enumerate(group.up()):
-        for name in member.disk.names("checkpoints"):
-            assert (int(name) - place * EVERY // 3) % EVERY < EVERY // 3, (place, name)
+        for index in indexes(member):
+            assert (index - place * EVERY // 3) % EVERY < EVERY // 3, (place, index)
 
 
 async def test_an_old_one_is_not_found_while_it_is_being_removed(monkeypatch):

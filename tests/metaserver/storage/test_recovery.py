@@ -340,9 +340,11 @@ async def test_a_checkpoint_is_made_when_the_log_is_long_enough(nursery):
     server = Server(disk := FakeDisk(), MemoryStores(disk), every=50)
     await server.start(nursery)
     nursery.start_soon(server.upkeep.run)
-    await server.fill("a", 120)
-    await trio.testing.wait_all_tasks_blocked()
+    for number in range(4):
+        await server.fill(f"{number}-", 300)
+        await trio.testing.wait_all_tasks_blocked()
     assert len(disk.names("checkpoints")) == 2
+    assert server.upkeep.checkpoint_index > server.state.totals.applied_index - 50
 
 
 # --- LMDB: the working copy is believed while the machine has not been restarted -----------------

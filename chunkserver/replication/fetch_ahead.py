@@ -1,0 +1,110 @@
+"""FetchAhead: copy a chunk while it may be written, and complete the copy when nobody may.
+
+So writers do not wait for the whole chunk, only for the blocks that have changed meanwhile. The
+checksums of the blocks tell which these are.
+"""
+
+import logging
+from array import array
+from collections.abc import Sequence
+
+import trio
+
+from ...fs.chunk_blocks import BLOCK_BYTES
+from ...fs.errors import TideError
+from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.limits import CHUNK_BYTES, KIB, MIB
+from ...fs.messages.chunk import GetBlockSums, ReadChunk
+from ...fs.messages.places import ServerPlace
+from ..storage.staged_chunk import StagedChunk
+from ..storage.store import Store
+from .peers import PeerPool
+
+PIECE_BYTES = 256 * KIB
+"""Small enough that other requests do not wait long for one."""
+SYNC_BYTES = 4 * MIB
+KEPT_S = 60
+"""A copy that is not completed by then is given up."""
+NO_VERSION = ChunkVersion(0)
+
+log = logging.getLogger(__name__)
+
+
+class FetchedAhead:
+    """The copies that wait to be completed."""
+
+    def __init__(self, store: Store, peers: PeerPool, tasks: trio.Nursery) -> None:
+        self._store = store
+        self._peers = peers
+        self._tasks = tasks
+        self._copies: dict[int, StagedChunk] = {}
+
+    async def fetch(
+        self, handle: ChunkHandle, sources: Sequence[ServerPlace], bytes_per_s: int
+    ) -> None:
+        """Fetch the bytes of a chunk, as they are at the moment, from the first source."""
+        self._drop(handle, self._copies.get(handle))
+        copy = self._store.stage(handle, NO_VERSION)
+        try:
+            await self._fill(copy, handle, sources[0], bytes_per_s)
+        except BaseException:
+            copy.close()
+            raise
+        self._copies[handle] = copy
+        self._tasks.start_soon(self._drop_later, handle, copy)
+
+    async def _fill(
+        self, copy: StagedChunk, handle: ChunkHandle, source: ServerPlace, bytes_per_s: int
+    ) -> None:
+        began = trio.current_time()
+        for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
+            request = ReadChunk(handle, NO_VERSION, offset, PIECE_BYTES)
+            reply, data = await self._peers.exchange(source, request)
+            self._store.check_room(len(data))
+            copy.add(data)
+            copy.lost = max(copy.lost, reply.lost)
+            if len(data) < PIECE_BYTES:
+                break
+            if (offset + PIECE_BYTES) % SYNC_BYTES == 0:
+                await copy.sync()  # little at a time: others sync to this disk, too
+            await trio.sleep_until(began + (offset + PIECE_BYTES) / bytes_per_s)
+        await copy.sync()
+
+    async def complete(
+        self, handle: ChunkHandle, version: ChunkVersion, sources: Sequence[ServerPlace]
+    ) -> bool:
+        """Make a replica at ``version``, which nobody may write, of what was fetched before. False:
+        there is nothing, or it could not be completed."""
+        copy = self._copies.pop(handle, None)
+        if copy is None or not sources:
+            return False
+        try:
+            await self._update(copy, handle, version, sources[0])
+            await copy.commit(version)
+        except TideError as error:
+            log.info("chunk %016x is copied once more: %s", handle, error)
+            return False
+        finally:
+            copy.close()
+        return True
+
+    async def _update(
+        self, copy: StagedChunk, handle: ChunkHandle, version: ChunkVersion, source: ServerPlace
+    ) -> None:
+        reply, payload = await self._peers.exchange(source, GetBlockSums(handle, version))
+        sums = array("Q")
+        sums.frombytes(payload)
+        copy.lost = max(copy.lost, reply.lost)
+        for block in copy.resize(reply.length, sums):
+            request = ReadChunk(handle, version, block * BLOCK_BYTES, BLOCK_BYTES)
+            _, data = await self._peers.exchange(source, request)
+            copy.replace(block, data)
+
+    async def _drop_later(self, handle: int, copy: StagedChunk) -> None:
+        await trio.sleep(KEPT_S)
+        self._drop(handle, copy)
+
+    def _drop(self, handle: int, copy: StagedChunk | None) -> None:
+        if copy is not None and self._copies.get(handle) is copy:
+            del self._copies[handle]
+            copy.close()

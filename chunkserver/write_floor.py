@@ -1,0 +1,73 @@
+"""The write floor: chunks that were granted at an old version cannot be written any more.
+
+When a snapshot is made, clients may still write to its chunks, at the versions that they were
+granted. So the leader first names a version to all chunkservers, and from then on only grants above
+it count. The floor is stored on disk.
+
+A chunkserver that the leader does not reach may not have heard of it. So it takes no write at all
+when it has not heard from the leader for the lease of a session, and the leader waits for so long.
+"""
+
+import logging
+
+import trio
+
+from ..fs.errors import Code, TideError
+from ..fs.limits import SESSION_LEASE_MS
+from ..fs.ports.disk import Disk
+from ..fs.ports.replace_file import replace_file
+
+FLOOR = "floor"
+_MAX_BYTES = 32
+
+log = logging.getLogger(__name__)
+
+
+class WriteFloor:
+    """That of one chunkserver."""
+
+    def __init__(self, disk: Disk, version: int | None = None) -> None:
+        """``version`` None: no leader has registered this chunkserver yet."""
+        self._disk = disk
+        self._version = version
+        self._heard_s = float("-inf")
+
+    def heard(self) -> None:
+        """The leader has answered."""
+        self._heard_s = trio.current_time()
+
+    async def set(self, version: int) -> None:
+        """Take no more writes at this version or an older one. It is on stable storage when this
+        returns."""
+        if self._version is None or version > self._version:
+            await replace_file(self._disk, FLOOR, [b"%d\n" % version])
+            self._version = version
+
+    def check(self, handle: int, version: int) -> None:
+        """TideError: a chunk cannot be written at this version."""
+        if self._version is None:
+            return
+        if version <= self._version:
+            raise TideError(
+                Code.STALE_VERSION,
+                f"chunk {handle:016x} may be in a snapshot: a write at version {version:x} needs a"
+                " new layout",
+            )
+        if trio.current_time() - self._heard_s > SESSION_LEASE_MS / 1000:
+            raise TideError(
+                Code.UNAVAILABLE, "this chunkserver has not heard from the leader for too long"
+            )
+
+
+async def load_write_floor(disk: Disk) -> WriteFloor:
+    """The floor that was stored last. CORRUPT: it cannot be read."""
+    if not disk.exists(FLOOR):
+        return WriteFloor(disk)
+    file = disk.open(FLOOR)
+    try:
+        text = await file.read(0, _MAX_BYTES)
+    finally:
+        file.close()
+    if not text.strip().isdigit():
+        raise TideError(Code.CORRUPT, f"{FLOOR} holds {text!r}, not a number")
+    return WriteFloor(disk, int(text))

@@ -1,0 +1,119 @@
+"""Chunk files on this machine, which a client reads and checks by itself.
+
+A chunkserver on the same machine tells where the file of a chunk is, and the checksums of its
+blocks (``LocateChunk``). A read without it saves two wake-ups and two copies. What was told holds
+for one data version of the file, as long as this client does not write to the chunk. Whatever is
+not as expected is left to the chunkserver: a file that cannot be opened, a damaged block, bytes
+that a slow disk would have to bring.
+"""
+
+from array import array
+from collections import OrderedDict
+from typing import NamedTuple
+
+from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
+from ...fs.codec import Buffer
+from ...fs.errors import TideError
+from ...fs.messages.chunk import ChunkFile
+from ...fs.ports.disk import Disk, File
+
+READS_MIN = 4
+"""After so many reads of a chunk from the server, it is asked for the file. Each file costs a
+descriptor here, and a request."""
+FILES_MAX = 64
+
+
+class _LocalChunk(NamedTuple):
+    """``version``: the data version of the file that the chunk belongs to."""
+
+    version: int
+    file: File
+    start: int
+    length: int
+    sums: "array[int]"
+
+    def read(self, offset: int, length: int) -> Buffer | None:
+        """The bytes, fewer at the end of the chunk; None: only the chunkserver can tell."""
+        end = min(offset + length, self.length)
+        if end <= offset:
+            return b""
+        first, stop = offset // BLOCK_BYTES, blocks_below(end)
+        begin = first * BLOCK_BYTES
+        wanted = min(stop * BLOCK_BYTES, self.length) - begin
+        found = self.file.read_nowait(self.start + begin, wanted)
+        if found is None or len(found) < wanted or stop > len(self.sums):
+            return None
+        content = memoryview(found)
+        for block in range(first, stop):
+            at = (block - first) * BLOCK_BYTES
+            if block_sum(content[at : at + BLOCK_BYTES]) != self.sums[block]:
+                return None  # damaged, a hole, or its bytes are in the journal
+        return content[offset - begin : end - begin]
+
+
+class LocalChunks:
+    """Those that this client has open; the least recently used is closed first."""
+
+    def __init__(self, disk: Disk) -> None:
+        """``disk`` is the root of the machine."""
+        self.changes = 0
+        """Counts the beginnings and ends of writes by this client."""
+        self._disk = disk
+        self._chunks: OrderedDict[int, _LocalChunk] = OrderedDict()
+        self._reads: OrderedDict[int, int] = OrderedDict()
+
+    def read(self, handle: int, version: int, offset: int, length: int) -> Buffer | None:
+        """Bytes of a chunk of a file at this data version; None: ask the chunkserver."""
+        chunk = self._chunks.get(handle)
+        if chunk is None:
+            return None
+        if chunk.version != version:
+            self.forget(handle)
+            return None
+        self._chunks.move_to_end(handle)
+        try:
+            return chunk.read(offset, length)
+        except TideError:
+            self.forget(handle)
+            return None
+
+    def is_wanted(self, handle: int) -> bool:
+        """A chunk was read from a server on this machine: whether to ask it for the file. If that
+        was in vain, it is asked less and less often."""
+        count = self._reads.pop(handle, 0) + 1
+        self._reads[handle] = count
+        if len(self._reads) > FILES_MAX:
+            self._reads.popitem(last=False)
+        return count >= READS_MIN and count & (count - 1) == 0 and handle not in self._chunks
+
+    def found(self, handle: int, version: int, told: ChunkFile, sums: Buffer) -> None:
+        """The server has told where a chunk is."""
+        folder, _, name = told.path.rpartition("/")
+        if not folder.startswith("/") or ".." in folder.split("/") or name != f"{handle:016x}":
+            return  # the server was started with a relative path, or this is no chunk
+        try:
+            file = self._disk.open(told.path.lstrip("/"))
+        except TideError:
+            return  # of another user, or in another container
+        table = array("Q")
+        table.frombytes(sums)
+        self.forget(handle)
+        self._chunks[handle] = _LocalChunk(version, file, told.start, told.length, table)
+        if len(self._chunks) > FILES_MAX:
+            self.forget(next(iter(self._chunks)))
+
+    def changing(self, handle: int) -> None:
+        """This client begins, or ends, to write to a chunk."""
+        self.changes += 1
+        self.forget(handle)
+
+    def forget(self, handle: int) -> None:
+        """Close the file of a chunk."""
+        chunk = self._chunks.pop(handle, None)
+        if chunk is not None:
+            chunk.file.close()
+
+    def close(self) -> None:
+        """Close all files."""
+        for handle in list(self._chunks):
+            self.forget(handle)

@@ -1,0 +1,174 @@
+"""What was changed below a directory between two snapshots, by path.
+
+The metaservers name the inodes and names that changed. Here paths are made of them, which are
+relative to the directory, and compared: what a path led to before, and what it leads to after.
+"""
+
+import os
+from enum import Enum
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import READDIR_ENTRIES_MAX
+from ...fs.messages.base import Message, Request
+from ...fs.messages.meta import Entry, GetAttributes, Lookup, ReadDirectory
+from ...fs.messages.names import FindNames
+from ...fs.messages.snapshots import ChangedName, ListChanges
+from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
+from .paths import Directories, RequestSender
+
+R = TypeVar("R", bound=Message)
+
+
+class What(Enum):
+    """What happened to a path."""
+
+    MADE = "made"
+    CHANGED = "changed"
+    RENAMED = "renamed"
+    REMOVED = "removed"
+
+
+class PathChange(NamedTuple):
+    """One change. After a renaming, ``before`` was the path of ``inode``."""
+
+    path: bytes
+    what: What
+    is_directory: bool = False
+    before: bytes = b""
+    inode: int = 0
+
+
+class There(NamedTuple):
+    """What a path leads to."""
+
+    inode: int
+    is_directory: bool
+
+
+Tree = dict[bytes, There]
+
+
+class _Past:
+    """Asks as if a snapshot were the present, with the numbers that inodes have outside of it."""
+
+    def __init__(self, leader_client: RequestSender, snapshot: int) -> None:
+        self._leader_client = leader_client
+        self._snapshot = snapshot
+
+    async def ask(self, request: Request[R]) -> R:
+        reply: R = await self._leader_client.ask(self._moved(request))
+        if isinstance(reply, Entry) and is_in_snapshot(reply.attributes.inode):
+            _, inode = split(reply.attributes.inode)
+            reply = replace(reply, attributes=replace(reply.attributes, inode=inode))
+        return reply
+
+    def _moved(self, request: Any) -> Any:
+        if isinstance(request, FindNames):
+            return replace(request, snapshot=self._snapshot)
+        assert isinstance(request, Lookup)
+        return replace(request, parent=inode_in(self._snapshot, request.parent))
+
+    async def has(self, inode: int) -> bool:
+        """Whether an inode was there."""
+        try:
+            await self._leader_client.ask(GetAttributes(inode_in(self._snapshot, inode)))
+        except TideError as error:
+            if error.code in (Code.STALE_HANDLE, Code.NO_ENTRY):
+                return False
+            raise
+        return True
+
+    async def below(self, path: bytes, directory: int) -> Tree:
+        """Everything in a directory, by path."""
+        found: Tree = {}
+        rest = [(path, inode_in(self._snapshot, directory))]
+        while rest:
+            above, number = rest.pop()
+            cookie, end = 0, False
+            while not end:
+                request = ReadDirectory(number, cookie, READDIR_ENTRIES_MAX)
+                listing = await self._leader_client.ask(request)
+                for entry in listing.entries:
+                    inode, name = entry.attributes.inode, above + b"/" + entry.name
+                    is_directory = entry.attributes.kind is Kind.DIRECTORY
+                    found[name] = There(split(inode)[1], is_directory)
+                    rest += [(name, inode)] if is_directory else []
+                    cookie = entry.cookie
+                end = listing.end
+        return found
+
+
+async def find_changes(
+    leader_client: RequestSender, directory: int, since: int, until: int
+) -> list[PathChange]:
+    """All changes below a directory, by path. Snapshots are named by their numbers."""
+    names, inodes = await _collect(leader_client, since, until)
+    past, present = _Past(leader_client, since), _Past(leader_client, until)
+    old, new = Directories(past, directory), Directories(present, directory)
+    before: Tree = {}
+    after: Tree = {}
+    for one in names:
+        if one.before and (above := await old.path(one.directory)) is not None:
+            before[above + b"/" + one.name] = There(one.before, one.was_directory)
+        if one.after and (above := await new.path(one.directory)) is not None:
+            after[above + b"/" + one.name] = There(one.after, one.is_directory)
+    known = {there.inode for there in before.values()}
+    for path, there in [*after.items()]:
+        if there.is_directory and there.inode not in known and await past.has(there.inode):
+            after |= await present.below(path, there.inode)  # it came from elsewhere
+    found = compared(before, after)
+    if inodes:
+        made = {one.path for one in found if one.what in (What.MADE, What.CHANGED)}
+        for paths in (await new.names_of(inodes)).values():
+            found += [PathChange(path, What.CHANGED) for path in paths if path not in made]
+    return sorted(found, key=lambda one: (one.path, one.what.value))
+
+
+def compared(before: Tree, after: Tree) -> list[PathChange]:
+    """What happened to paths that do not lead to what they led to. Of a directory that was removed
+    with all that was in it, only the directory is told."""
+    gone = {there.inode: path for path, there in before.items() if path not in after}
+    found: list[PathChange] = []
+    for path, there in after.items():
+        if path in before:
+            found.append(PathChange(path, What.CHANGED, there.is_directory))
+        elif there.inode in gone:
+            old = gone.pop(there.inode)
+            found.append(PathChange(path, What.RENAMED, there.is_directory, old, there.inode))
+        else:
+            found.append(PathChange(path, What.MADE, there.is_directory))
+    removed = set(gone.values())
+    for path in removed:
+        if os.path.dirname(path) not in removed:
+            found.append(PathChange(path, What.REMOVED, before[path].is_directory))
+    return found
+
+
+async def to_copy(leader_client: RequestSender, until: int, found: list[PathChange]) -> list[bytes]:
+    """Every path that a copy from before the changes lacks, or has otherwise: also what is below
+    directories that were renamed."""
+    present, paths = _Past(leader_client, until), set()
+    for one in found:
+        if one.what is not What.REMOVED:
+            paths.add(one.path)
+        if one.what is What.RENAMED and one.is_directory:
+            paths.update(await present.below(one.path, one.inode))
+    return sorted(paths)
+
+
+async def _collect(
+    leader_client: RequestSender, since: int, until: int
+) -> tuple[list[ChangedName], set[int]]:
+    names: list[ChangedName] = []
+    inodes: set[int] = set()
+    request, end = ListChanges(since, until), False
+    while not end:
+        piece = await leader_client.ask(request)
+        names += piece.names
+        inodes.update(piece.inodes)
+        request, end = replace(request, behind=piece.behind), piece.end
+    return names, inodes

@@ -1,0 +1,159 @@
+"""Adding, emptying and removing chunkservers while the cluster is in use.
+
+The leader checks everything before anything is begun, and the cluster remembers which chunkservers
+are to be emptied. So a command that was interrupted can be repeated.
+
+Each function returns sentences about what was done.
+"""
+
+import math
+from collections.abc import Sequence
+
+from ...fs.errors import TideError
+from ...fs.labels import check_labels, value_of
+from ...fs.messages.chunkservers import (
+    DOWN,
+    UP,
+    Chunkserver,
+    Chunkservers,
+    DrainChunkservers,
+    ForgetChunkservers,
+    ListChunkservers,
+)
+from ...fs.messages.hello import CHUNKSERVER
+from ..console import count, say
+from ..exits import Exit, Failure
+from ..local_cluster import chunkserver_slots
+from ..local_cluster.cluster import Cluster
+from ..local_cluster.folder import locked
+from ..local_cluster.processes import elapsed_ms, now_ns
+from .chunkserver_view import ask, find, name_of, watch
+from .target import Target
+
+SAY_EVERY_MS = 5_000
+NOTICED_MS = 20_000
+"""By then the leader has noticed that a server has started or stopped."""
+
+
+def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) -> list[str]:
+    """Create and start new chunkservers in the folder of a cluster."""
+    try:
+        check_labels(labels)
+    except TideError as error:
+        raise Failure(Exit.USAGE, error.detail) from None
+    if cluster.file.elsewhere:
+        raise Failure(
+            Exit.USAGE,
+            f"{cluster.folder} has servers of a cluster on another machine, which lets in each of"
+            " them: use `tidefs invite` there, and `tidefs join` here, with another folder",
+        )
+    chunkserver_slots.check_number(cluster, number)
+    _check_separates(ask(target, ListChunkservers()), labels)
+    with locked(cluster.folder, say):
+        cluster = target.reopen()
+        chunkserver_slots.check_number(cluster, number)
+        new = chunkserver_slots.add_chunkservers(cluster, number, labels)
+        cluster.start(say, only=[member.name for member in new])
+    _wait_noticed(target, [member.server for member in new], up=True)
+    names = ", ".join(member.name for member in new)
+    return [f"{names} {'stores' if len(new) == 1 else 'store'} chunks from now on"]
+
+
+def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
+    """Failure(USAGE) when all servers would have the label that keeps copies apart."""
+    key = now.domain_label
+    value = value_of(labels, key)
+    if value and {value_of(one.labels, key) for one in now.servers if one.state != DOWN} == {value}:
+        raise Failure(
+            Exit.USAGE,
+            f"all chunkservers would have {key}={value}: a label that all share separates no"
+            " copies. Leave it out, or give the others another one first",
+        )
+
+
+def drain(target: Target, words: Sequence[str]) -> list[str]:
+    """Move everything away from chunkservers, and wait until they are empty."""
+    servers = find(target, words)
+    names = ", ".join(name_of(target, one) for one in servers)
+    ask(target, DrainChunkservers(servers))
+    progress = _Progress(target, servers)
+    try:
+        watch(target, progress.look, math.inf)
+    except KeyboardInterrupt:
+        raise Failure(
+            Exit.INTERRUPTED,
+            f"interrupted: the cluster goes on emptying {names}. Repeat the command to wait for it;"
+            " --undo ends it",
+        ) from None
+    if progress.down:
+        return [f"{one} is down: what it had is copied from others" for one in progress.down]
+    return [
+        f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(words)}` stops and"
+        " forgets it"
+    ]
+
+
+class _Progress:
+    """Prints how many chunks are left to be moved."""
+
+    def __init__(self, target: Target, servers: Sequence[int]) -> None:
+        self.down: list[str] = []
+        """Servers that cannot be waited for."""
+        self._target = target
+        self._servers = servers
+        self._said, self._said_ns = "", now_ns()
+
+    def look(self, now: Chunkservers) -> bool:
+        """Print the progress from time to time; whether it is over."""
+        here = [one for one in now.servers if one.server in self._servers]
+        left = [one for one in here if one.state != DOWN and (one.state != UP or one.chunks)]
+        self.down = [name_of(self._target, one.server) for one in here if one.state == DOWN]
+        words = "; ".join(self._words(one) for one in left)
+        if now.obstacle:
+            words += f". That cannot end: {now.obstacle}"
+        is_time = not self._said or elapsed_ms(self._said_ns) >= SAY_EVERY_MS
+        if left and words != self._said and is_time:
+            say(words)
+            self._said, self._said_ns = words, now_ns()
+        return not left
+
+    def _words(self, one: Chunkserver) -> str:
+        return f"{name_of(self._target, one.server)}: {count(one.chunks, 'chunk')} left"
+
+
+def undo_drain(target: Target, words: Sequence[str]) -> list[str]:
+    """Use chunkservers again that were to be emptied."""
+    servers = find(target, words)
+    ask(target, DrainChunkservers(servers, undo=True))
+    return [f"{name_of(target, one)} is used again" for one in servers]
+
+
+def remove(target: Target, words: Sequence[str]) -> list[str]:
+    """Stop chunkservers that are empty or gone for good, and forget them."""
+    servers = find(target, words)
+    names = [name_of(target, one) for one in servers]
+    ask(target, ForgetChunkservers(servers, check_only=True))
+    if target.cluster is None:
+        ask(target, ForgetChunkservers(servers))
+        return [f"{name} is forgotten" for name in names]
+    with locked(target.cluster.folder, say):
+        cluster = target.reopen()
+        here = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
+        cluster.stop(say, kill=True, only=[one.name for one in here])
+        _wait_noticed(target, [one.server for one in here], up=False)
+        ask(target, ForgetChunkservers(servers))
+        kept = chunkserver_slots.remove_chunkservers(cluster, servers)
+    return [
+        f"{name} is forgotten" + (f"; its folder is kept as {path}" if path else "")
+        for name, path in ((name, kept.get(name)) for name in names)
+    ]
+
+
+def _wait_noticed(target: Target, servers: Sequence[int], *, up: bool) -> None:
+    """Wait until the leader has noticed that servers have started, or stopped."""
+
+    def is_noticed(now: Chunkservers) -> bool:
+        there = {one.server for one in now.servers if one.state != DOWN}
+        return there.issuperset(servers) if up else there.isdisjoint(servers)
+
+    watch(target, is_noticed, NOTICED_MS)

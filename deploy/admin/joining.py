@@ -1,0 +1,99 @@
+"""How a machine gets access to a cluster, and servers of it: ``TOKEN@host:port`` in place of a
+SOURCE."""
+
+import re
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.tokens import Token, enrol, identify, parse_token
+from ...fs.errors import TideError
+from ...fs.messages.access import Enrolled
+from ...fs.messages.hello import METASERVER
+from ...fs.ports import Ports
+from ...fs.ports.clock import RealClock
+from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.network_real import RealNetwork
+from ...fs.ports.randomness import RealRandomness
+from ..console import say
+from ..exits import Exit, Failure, failure_of
+from ..local_cluster import access, data_folders
+from ..local_cluster.cluster import Cluster, free_ports
+from ..local_cluster.cluster_file import compose_joined, write
+from .sources import Source
+
+_WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
+
+
+def split_token(text: str) -> tuple[Token | None, str]:
+    """The token in front of a SOURCE, if there is one, and the SOURCE. Failure(USAGE): a part of
+    the token is missing."""
+    found = _WITH_TOKEN.fullmatch(text)
+    if found is None:
+        return None, text
+    try:
+        return parse_token(found[1]), found[2]
+    except TideError as error:
+        raise Failure(Exit.USAGE, error.detail) from None
+
+
+def join(token: Token, source: Source) -> None:
+    """Use a token: from then on this user has access to the cluster."""
+    if source.folder is not None:
+        raise Failure(
+            Exit.USAGE, f"{source.folder} is a folder, which needs no token: leave it out"
+        )
+    folder = own_folder()
+    _enrol(source.addresses, token, folder)
+    say(f"this machine has access now; what proves it is in {folder}")
+
+
+def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str) -> Cluster:
+    """Use a token for servers: a new, empty ``folder`` gets what they need. They are not started.
+
+    ``host``: the address of this machine for others; empty: that by which it reaches them."""
+    enrolled = _enrol(addresses, token, folder / access.ACCESS)
+    if not enrolled.servers:
+        raise Failure(
+            Exit.USAGE, "this token is for `tidefs mount`; `tidefs invite` gives one for servers"
+        )
+    file = compose_joined(
+        enrolled.cluster,
+        enrolled.servers,
+        free_ports(len(enrolled.servers)),
+        host or _own_address(addresses[0]),
+        list(addresses),
+    )
+    own = access.take_over(folder, enrolled.cluster)
+    for member in file.members:
+        identity = trio.run(identify, _ports(), own, addresses[0], member.role)
+        access.keep_identity(folder / member.name, *identity)
+    metaservers = file.of(METASERVER)
+    data_folders.format_joining(folder, enrolled.cluster, metaservers)
+    write(folder, file)
+    return Cluster(folder, file)
+
+
+def _enrol(addresses: Sequence[str], token: Token, folder: Path) -> Enrolled:
+    try:
+        return trio.run(enrol, _ports(), addresses, token, Keyring(folder))
+    except TideError as error:
+        raise failure_of(error) from None
+
+
+def _ports() -> Ports:
+    return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+
+
+def _own_address(address: str) -> str:
+    """The address of this machine on the way to another one. Nothing is sent (udp(7))."""
+    host, _, port = address.removeprefix("tcp:").rpartition(":")
+    family, kind, _, _, remote = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[
+        0
+    ]
+    with socket.socket(family, kind) as probe:
+        probe.connect(remote)
+        return str(probe.getsockname()[0])

@@ -1,0 +1,180 @@
+"""Make a directory what it was at a snapshot, with plain file operations on the mount.
+
+What is the same is not touched. Files are copied by the servers (copy_file_range(2)), under another
+name first, so each one is the old or the new one at any moment. Only when everything is there, what
+is not in the snapshot is removed.
+"""
+
+import filecmp
+import os
+import shutil
+import stat
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from ...fs.snapshot_inodes import NAME, split
+from ..exits import Exit, Failure
+
+UNFINISHED = ".being-restored-"
+"""Files have this before their names until they are complete."""
+_PIECE_BYTES = 64 << 20
+
+
+class Difference(NamedTuple):
+    """Something to restore: ``path`` within the directory."""
+
+    path: Path
+    status: os.stat_result
+
+
+class Restoring:
+    """One directory, and its snapshot."""
+
+    def __init__(self, source: Path, target: Path, told: Callable[[int, int], None]) -> None:
+        """``told`` is given how many files and bytes are restored so far."""
+        self._source = source
+        self._target = target
+        self._told = told
+        self._links: dict[int, Path] = {}
+        """By inode, where a file with several names was restored."""
+
+    def check_room(self, differences: list[Difference]) -> None:
+        """Failure when there is no room for all files that must be copied."""
+        wanted = sum(one.status.st_size for one in differences if stat.S_ISREG(one.status.st_mode))
+        room = os.statvfs(self._target)
+        free = room.f_bavail * room.f_frsize
+        if wanted > free:
+            raise Failure(
+                Exit.LACKING,
+                f"{self._target} needs room for {wanted:,} bytes, and {free:,} are free: delete"
+                " something, or copy single files out of the snapshot",
+            )
+
+    def differences(self) -> list[Difference]:
+        """What is not as in the snapshot, parents first."""
+        return [*self._compare(Path())]
+
+    def restore(self, differences: list[Difference]) -> None:
+        """Bring all of that back, then remove what is not in the snapshot."""
+        copied = 0
+        for count, one in enumerate(differences, 1):
+            self._restore(one)
+            copied += one.status.st_size if stat.S_ISREG(one.status.st_mode) else 0
+            self._told(count, copied)
+        self._remove_others(Path())
+        for one in reversed(differences):  # what was done in a directory has changed its times
+            if stat.S_ISDIR(one.status.st_mode):
+                self._set_attributes(self._source / one.path, self._target / one.path, one.status)
+
+    def _compare(self, at: Path) -> Iterator[Difference]:
+        there = (self._source / at).lstat()
+        here = self._target / at
+        if _status(here) is None or not _is_same(here, self._source / at):
+            yield Difference(at, there)
+        if stat.S_ISDIR(there.st_mode):
+            for name in sorted(os.listdir(self._source / at)):
+                yield from self._compare(at / name)
+
+    def _restore(self, one: Difference) -> None:
+        source, target = self._source / one.path, self._target / one.path
+        here, mode = _status(target), one.status.st_mode
+        if stat.S_ISDIR(mode):
+            if here is None or not stat.S_ISDIR(here.st_mode):
+                if here is not None:
+                    target.unlink()
+                target.mkdir()
+            return
+        if here is not None and stat.S_ISDIR(here.st_mode):
+            shutil.rmtree(target)
+        new = target.with_name(UNFINISHED + target.name[:200])
+        new.unlink(missing_ok=True)
+        linked = self._links.get(one.status.st_ino)
+        if linked is not None:
+            os.link(linked, new, follow_symlinks=False)
+        else:
+            _copy(source, new, one.status)
+            self._set_attributes(source, new, one.status)
+        os.replace(new, target)
+        if one.status.st_nlink > 1:
+            self._links[one.status.st_ino] = target
+
+    def _remove_others(self, at: Path) -> None:
+        wanted = {*os.listdir(self._source / at)}
+        for name in os.listdir(self._target / at):
+            path = self._target / at / name
+            is_directory = stat.S_ISDIR(path.lstat().st_mode)
+            if name in wanted:
+                if is_directory:
+                    self._remove_others(at / name)
+            elif is_directory:
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+
+    def _set_attributes(self, source: Path, target: Path, status: os.stat_result) -> None:
+        os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
+        if not stat.S_ISLNK(status.st_mode):
+            os.chmod(target, stat.S_IMODE(status.st_mode))
+            wanted, there = _xattrs(source), _xattrs(target)
+            for name in there.keys() - wanted.keys():
+                os.removexattr(target, name)
+            for name, value in wanted.items():
+                os.setxattr(target, name, value)
+        os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns), follow_symlinks=False)
+
+
+def _status(path: Path) -> os.stat_result | None:
+    try:
+        return path.lstat()
+    except FileNotFoundError:
+        return None
+
+
+def _is_same(here: Path, there: Path) -> bool:
+    """Whether something is as in the snapshot. Every change of an inode sets its ctime; what was
+    restored has another one, and must be looked at."""
+    now, then = here.lstat(), there.lstat()
+    _, inode = split(then.st_ino)
+    if (now.st_ino, now.st_ctime_ns) == (inode, then.st_ctime_ns):
+        return True
+    if _seen(now) != _seen(then) or _xattrs(here) != _xattrs(there):
+        return False
+    if stat.S_ISLNK(then.st_mode):
+        return os.readlink(here) == os.readlink(there)
+    return not stat.S_ISREG(then.st_mode) or filecmp.cmp(here, there, shallow=False)
+
+
+def _seen(status: os.stat_result) -> tuple[int, ...]:
+    """What must be equal, without a look at the content."""
+    size = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
+    owner = status.st_uid, status.st_gid
+    return (status.st_mode, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)
+
+
+def _xattrs(path: Path) -> dict[str, bytes]:
+    if path.is_symlink():
+        return {}
+    return {name: os.getxattr(path, name) for name in os.listxattr(path)}
+
+
+def _copy(source: Path, target: Path, status: os.stat_result) -> None:
+    mode = status.st_mode
+    if stat.S_ISLNK(mode):
+        target.symlink_to(os.readlink(source))
+    elif not stat.S_ISREG(mode):
+        os.mknod(target, mode, status.st_rdev)
+    else:
+        with source.open("rb") as old, target.open("xb") as new:
+            while os.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
+                pass
+
+
+def snapshot_in(directory: Path, name: str) -> Path:
+    """Where a snapshot is. Failure: there is none of this name."""
+    path = directory / os.fsdecode(NAME) / name
+    if not path.is_dir():
+        raise Failure(
+            Exit.WRONG, f"{directory} has no snapshot {name}: `tidefs snapshot list` shows them"
+        )
+    return path

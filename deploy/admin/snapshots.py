@@ -1,0 +1,125 @@
+"""Snapshots of directories in a mount, for ``tidefs snapshot``."""
+
+import os
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from ...client.fuse import mountinfo
+from ...fs.errors import Code, TideError
+from ...fs.messages.snapshots import (
+    CreateSnapshot,
+    ListSnapshots,
+    RemoveSnapshot,
+    SetSchedule,
+    Snapshots,
+)
+from ...fs.ports.randomness import RealRandomness
+from ...fs.snapshot_inodes import NAME, is_in_snapshot
+from ..exits import Exit, Failure
+from .mount_client import mount_of
+from .paths import ROOT, shown
+from .session import Session, in_session
+from .target import Target
+
+T = TypeVar("T")
+
+
+class Place(NamedTuple):
+    """A directory in a mount."""
+
+    path: Path
+    source: str
+    inode: int
+    is_mounted: bool = True
+
+    def ask(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Ask the leader of its cluster."""
+        return in_session(Target(self.source), work)
+
+    def within(self, name: str) -> Path:
+        """Where a snapshot of it can be read."""
+        return self.path / os.fsdecode(NAME) / name
+
+
+def place_of(path: Path) -> Place:
+    """Failure: it is no directory in a mount, or in a snapshot."""
+    point, _ = mount_of(str(path))
+    mount = mountinfo.mount_at(point)
+    try:
+        status = path.stat()
+    except OSError as error:
+        raise Failure(Exit.WRONG, f"{path}: {error.strerror}") from None
+    if mount is None or not path.is_dir():
+        raise Failure(Exit.WRONG, f"{path} is not a directory: name the one that it is in")
+    if is_in_snapshot(status.st_ino):
+        raise Failure(Exit.WRONG, f"{path} is in a snapshot: copy it to keep it for longer")
+    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), status.st_ino)
+
+
+def place_of_source(source: str) -> Place:
+    """A directory in a mount, or the top directory of a cluster that is not mounted."""
+    point, mount = mountinfo.find(source)
+    while mount is None and point != "/":
+        point = os.path.dirname(point)
+        mount = mountinfo.mount_at(point)
+    is_ours = mount is not None and mount.ours
+    return place_of(Path(source)) if is_ours else Place(Path(source), source, ROOT, False)
+
+
+def new_name() -> str:
+    """The name of a snapshot that gets none."""
+    return time.strftime("%Y-%m-%dT%H.%M.%S")
+
+
+def create(place: Place, name: str) -> None:
+    """Make a snapshot. It has all that programs on any mount were told is done."""
+    if place.is_mounted:
+        opened = os.open(place.path, os.O_DIRECTORY)
+        try:
+            os.fsync(opened)  # so that the servers know the directory
+        finally:
+            os.close(opened)
+    request = CreateSnapshot(place.inode, os.fsencode(name), RealRandomness().bytes(16))
+    try:
+        place.ask(lambda session: session.ask(request))
+    except TideError as error:
+        if error.code is Code.EXISTS:
+            raise Failure(
+                Exit.WRONG, f"{place.path} has a snapshot {name} already: choose another name"
+            ) from None
+        raise
+
+
+def listed(place: Place) -> Snapshots:
+    """The snapshots of a directory, the oldest first, and its schedule."""
+    return place.ask(lambda session: session.ask(ListSnapshots(place.inode)))
+
+
+def kept(found: Snapshots) -> tuple[int, int]:
+    """How many hourly and daily snapshots of one directory are kept."""
+    return next(((one.hourly, one.daily) for one in found.schedules), (0, 0))
+
+
+def keep(place: Place, hourly: int, daily: int) -> None:
+    """Set the schedule of a directory."""
+    place.ask(lambda session: session.ask(SetSchedule(place.inode, hourly, daily)))
+
+
+def remove(place: Place, names: list[str]) -> None:
+    """Remove snapshots. Failure names those that do not exist."""
+    there = {shown(one.name) for one in listed(place).snapshots}
+    missing = [name for name in names if name not in there]
+    if missing:
+        raise Failure(
+            Exit.WRONG,
+            f"{place.path} has no snapshot {', '.join(missing)}; there are:"
+            f" {', '.join(sorted(there)) or 'none'}",
+        )
+
+    async def work(session: Session) -> None:
+        for name in names:
+            await session.ask(RemoveSnapshot(place.inode, os.fsencode(name)))
+
+    place.ask(work)

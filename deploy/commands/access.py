@@ -1,0 +1,225 @@
+"""``tidefs access``: which other machines may use a cluster on this one."""
+
+import os
+import pwd
+import re
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+import msgspec
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.volumes import ListVolumes
+from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.rpc_client import run_with_client
+from ..admin.session import Session
+from ..admin.target import observer_of, way_to
+from ..admin.volumes import named
+from ..console import count, say, table
+from ..exits import Exit, Failure
+from ..local_cluster import access as files
+from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster_file import new_server_id, write
+from ..local_cluster.folder import locked
+
+_TIME = re.compile(r"(\d+)([hd])")
+_HOURS = {"h": 1, "d": 24}
+
+
+@click.group("access")
+def access() -> None:
+    """Let other machines use a cluster, and nobody else.
+
+    DIR is the folder of a cluster on this machine. Without `access enable`, everybody who can reach
+    its ports can read and change all files.
+    """
+
+
+_folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+_name = click.argument("name", metavar="NAME")
+
+
+@access.command()
+@_folder
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="The address of this machine for the others. Without it, only programs on this machine"
+    " reach the cluster.",
+)
+def enable(folder: Path, address: str) -> None:
+    """Close the ports of a cluster to everybody who has no access.
+
+    From then on they speak TLS only. Servers that run are started again, one after the other, so
+    files can be used meanwhile. What uses DIR as its SOURCE needs no access: the permissions of the
+    folder decide.
+    """
+    folder = open_cluster(folder).folder
+    with locked(folder, say):
+        cluster = open_cluster(folder)
+        wanted = address or cluster.file.address
+        if cluster.file.secured and wanted == cluster.file.address:
+            click.echo(f"{folder}: only machines with access can use it already")
+        else:
+            changed = msgspec.structs.replace(cluster.file, secured=True, address=wanted)
+            files.make_authority(folder, changed.cluster)
+            write(folder, changed)
+            _start_again(cluster, Cluster(folder, changed))
+            click.echo(f"{folder}: only machines with access can use its ports from now on")
+    if wanted:
+        click.echo(f"let one in:  tidefs access add {folder} NAME")
+    else:
+        click.echo(f"open it to other machines:  tidefs access enable {folder} --address HOST")
+
+
+def _start_again(before: Cluster, after: Cluster) -> None:
+    """Start each running server with its new configuration, one after the other."""
+    running = before.running()
+    for role in (CHUNKSERVER, METASERVER):
+        for member in after.file.of(role):
+            if member.name not in running:
+                continue
+            say(f"starting {member.name} again ...")
+            before.stop(say, only=[member.name])
+            after.start(say, only=[member.name])
+            if role == METASERVER:
+                run_with_client(
+                    way_to(after), lambda client: observer_of(after, client).wait_leader()
+                )
+
+
+@access.command()
+@_folder
+@_name
+@click.option("--for", "duration", metavar="TIME", help="How long it may come, such as 12h or 30d.")
+@click.option("--volume", metavar="NAME", help="It may use only this volume.")
+@click.option("--read-only", is_flag=True, help="It may change nothing.")
+@click.option(
+    "--user",
+    metavar="USER",
+    help="It may do only what this user of this machine may, whoever works there, also as root.",
+)
+def add(
+    folder: Path,
+    name: str,
+    duration: str | None,
+    volume: str | None,
+    read_only: bool,
+    user: str | None,
+) -> None:
+    """Let the machine NAME in. Without options it may do everything, as any user.
+
+    It prints the command to be typed there. Its token works once, and the machine remembers what it
+    gets for it. With a NAME that has access already, the old access ends.
+    """
+    cluster = open_cluster(folder)
+    reached = reached_at(cluster)
+    until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
+    uid, groups = (ANY_USER, []) if user is None else _user(user)
+
+    async def work(session: Session) -> str:
+        access = Access(
+            new_server_id(),
+            name,
+            until_s,
+            volume=0 if volume is None else (await named(session, volume)).root,
+            read_only=read_only,
+            uid=uid,
+            groups=groups,
+        )
+        return await let_in(session, cluster, access)
+
+    click.echo(f"on {name}, once:  tidefs mount {ask(cluster, work)} MOUNTPOINT")
+    click.echo(f"later:  tidefs mount {reached} MOUNTPOINT")
+
+
+def _user(name: str) -> tuple[int, list[int]]:
+    """The number of a user of this machine, and those of all groups."""
+    try:
+        found = pwd.getpwnam(name)
+    except KeyError:
+        raise click.BadParameter(f"{name!r}: this machine has no such user") from None
+    return found.pw_uid, sorted(os.getgrouplist(name, found.pw_gid))
+
+
+def _seconds(text: str) -> int:
+    found = _TIME.fullmatch(text)
+    if found is None or not int(found[1]):
+        raise click.BadParameter(f"{text!r}: give hours or days, such as 12h or 30d")
+    return int(found[1]) * _HOURS[found[2]] * 3600
+
+
+@access.command("list")
+@_folder
+def list_all(folder: Path) -> None:
+    """Show which machines have access."""
+    cluster = open_cluster(folder)
+    if not cluster.file.secured:
+        click.echo(
+            f"everybody who can reach the ports of {cluster.folder} has access; close them with"
+            f" `tidefs access enable {cluster.folder}`"
+        )
+        return
+    volumes = ask(cluster, lambda session: session.ask(ListVolumes())).volumes
+    names = {volume.root: volume.name for volume in volumes}
+    rows = [[access.name, _described(access), _limits(access, names)] for access in _all(cluster)]
+    click.echo("\n".join(table(rows)) if rows else "no other machine has access")
+
+
+def _all(cluster: Cluster) -> list[Access]:
+    return ask(cluster, lambda session: session.ask(ListAccess())).accesses
+
+
+def _described(access: Access) -> str:
+    until = time.strftime("%Y-%m-%d %H:%M", time.localtime(access.until_s))
+    if 0 < access.until_s <= time.time():
+        return f"had access until {until}"
+    ends = f"until {until}" if access.until_s else "until it is removed"
+    return f"has not used its token; {ends}" if access.token else f"has access {ends}"
+
+
+def _limits(access: Access, volumes: dict[int, str]) -> str:
+    """What it may use, in words."""
+    words = []
+    if access.volume:
+        words.append(f"volume {volumes.get(access.volume, 'that was removed')}")
+    if access.uid != ANY_USER:
+        words.append(f"as user {access.uid}")
+    if access.read_only:
+        words.append("read-only")
+    if access.servers:
+        words.append(f"everything, and has a {' and a '.join(role for role, _ in access.servers)}")
+    return ", ".join(words) or "everything"
+
+
+@access.command()
+@_folder
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+def remove(folder: Path, names: tuple[str, ...]) -> None:
+    """Take access back. It ends within a second, also for who is connected."""
+    cluster = open_cluster(folder)
+    missing = ask(cluster, lambda session: _remove(session, names))
+    removed = len(names) - len(missing)
+    if removed:
+        click.echo(f"{count(removed, 'machine has', 'machines have')} no access any more")
+    if missing:
+        there = ", ".join(access.name for access in _all(cluster)) or "none"
+        raise Failure(Exit.WRONG, f"{', '.join(missing)}: no such machine; there are: {there}")
+
+
+async def _remove(session: Session, names: Sequence[str]) -> list[str]:
+    """Remove them; those that had no access."""
+    missing = []
+    for name in names:
+        try:
+            await session.ask(RemoveAccess(name))
+        except TideError as error:
+            if error.code is not Code.NO_ENTRY:
+                raise
+            missing.append(name)
+    return missing

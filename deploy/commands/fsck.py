@@ -1,0 +1,95 @@
+"""``tidefs fsck``: looks at everything in a cluster while it is used, and repairs it."""
+
+import json
+
+import click
+import msgspec
+
+from ...fs.errors import Code, TideError
+from ...fs.process.quantities import format_size
+from ..admin.rpc_client import RpcClient, run_with_client
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import count, say
+from ..exits import Exit, Failure
+from ..fsck.report import Report
+from ..fsck.run import Options, Run
+
+EARLIER_RELEASE = (
+    "the metaserver that leads runs an earlier release, which cannot check itself: upgrade it first"
+)
+SHOWN_MAX = 100
+"""The others are in the output of ``--json``."""
+
+
+@click.command(
+    help="Check names, counters, copies and checksums, while files are used.\n\n"
+    "Exit code 0: everything was looked at, and is right, perhaps after a repair. 1: something is"
+    " wrong. 8: nothing is wrong so far, and something could not be looked at."
+    f"\n\nSOURCE is {HELP}."
+)
+@click.argument("source", metavar="SOURCE")
+@click.option("--read", is_flag=True, help="Also read every byte of every copy. This takes long.")
+@click.option("--repair", is_flag=True, help="Repair what can be repaired, and wait for it.")
+@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.pass_context
+def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json: bool) -> None:
+    """Print the report."""
+    target = Target(source)
+    report = Report(target.name)
+
+    async def check(client: RpcClient) -> None:
+        await Run(target.observer(client), report, Options(read, repair), say).run()
+
+    try:
+        run_with_client(target.way, check)
+    except TideError as error:
+        if error.code is Code.UNKNOWN_METHOD:
+            raise Failure(Exit.WRONG, EARLIER_RELEASE) from None
+        raise
+    exit_code = report.close()
+    _name_servers(report, target)
+    if as_json:
+        click.echo(json.dumps(msgspec.to_builtins(report), indent=2))
+    else:
+        click.echo("\n".join(_lines(report)))
+    context.exit(exit_code)
+
+
+def _name_servers(report: Report, target: Target) -> None:
+    """By their names in the folder."""
+    for one in report.findings + report.skipped:
+        one.thing, one.reason = target.with_names(one.thing), target.with_names(one.reason)
+
+
+def _lines(report: Report) -> list[str]:
+    """The report as text."""
+    lines = [f"{report.source}: {_verdict(report)}"]
+    lines += [f"  not looked at: {one.sentence()}" for one in report.skipped[:SHOWN_MAX]]
+    lines += [f"  {one.sentence()}" for one in report.findings[:SHOWN_MAX]]
+    more = len(report.findings) - SHOWN_MAX
+    if more > 0:
+        lines.append(f"  and {more:,} more, which --json prints")
+    read = f", {format_size(report.read_bytes)} read" if report.read_bytes else ""
+    records = count(report.records, "record")
+    return [*lines, f"looked at: {records} of metadata, {count(report.chunks, 'chunk')}{read}"]
+
+
+def _verdict(report: Report) -> str:
+    wrong = sum(not one.repaired for one in report.findings)
+    repaired = len(report.findings) - wrong
+    parts = []
+    if report.damaged_blocks:
+        parts.append(
+            f"{count(report.damaged_blocks, 'damaged block')} found,"
+            f" {report.repaired_blocks:,} repaired"
+        )
+    if repaired:
+        parts.append(f"{count(repaired, 'finding')} repaired")
+    if wrong:
+        parts.append(f"{count(wrong, 'finding')} to look after")
+    elif report.skipped:
+        parts.append("nothing is wrong so far, but not everything was looked at")
+    else:
+        parts.append("everything is right")
+    return "; ".join(parts)

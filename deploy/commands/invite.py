@@ -1,0 +1,77 @@
+"""``tidefs invite`` and ``tidefs join``: servers of one cluster on several machines."""
+
+from pathlib import Path
+
+import click
+
+from ...fs.messages.access import Access
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..admin.joining import join_servers, split_token
+from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.sources import parse_source
+from ..console import count, say
+from ..exits import Exit, Failure
+from ..local_cluster.cluster import make_folder, open_cluster
+from ..local_cluster.cluster_file import new_server_id
+from ..local_cluster.folder import is_cluster, locked
+from ..local_cluster.mount_refs import keep_running
+
+
+@click.command()
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("name", metavar="NAME")
+@click.option("--metaserver", "has_metaserver", is_flag=True, help="It will have a metaserver.")
+@click.option("--chunkserver", "has_chunkserver", is_flag=True, help="It will have a chunkserver.")
+def invite(folder: Path, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
+    """Invite the machine NAME to have servers of the cluster in DIR.
+
+    It prints the command to be typed there. The machine is trusted: it can use all files, and with
+    a metaserver it can let others in. `tidefs access remove` takes all of that back.
+    """
+    roles = [METASERVER] * has_metaserver + [CHUNKSERVER] * has_chunkserver
+    if not roles:
+        raise click.UsageError("say what it will have: --metaserver, --chunkserver, or both")
+    cluster = open_cluster(folder)
+    reached_at(cluster)
+    servers = [(role, new_server_id()) for role in roles]
+    access = Access(new_server_id(), name, servers=servers)
+    source = ask(cluster, lambda session: let_in(session, cluster, access))
+    click.echo(f"on {name}, once:  tidefs join {source} DIR")
+
+
+@click.command()
+@click.argument("source_text", metavar="SOURCE")
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="The address of this machine for the others. Default: that by which it reaches SOURCE.",
+)
+def join(source_text: str, folder: Path, address: str) -> None:
+    """Have servers of a cluster on this machine, in the new folder DIR.
+
+    SOURCE is what `tidefs invite` prints. The servers run until `tidefs down DIR`; later `tidefs up
+    DIR` starts them.
+    """
+    token, source_text = split_token(source_text)
+    source = parse_source(source_text)
+    if token is None or source.folder is not None:
+        raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
+    if is_cluster(folder):
+        raise Failure(Exit.USAGE, f"{folder} has servers already: `tidefs up {folder}` starts them")
+    folder = make_folder(folder)
+    with locked(folder, say):
+        cluster = join_servers(token, source.addresses, folder, address)
+        keep_running(folder)
+        for trouble in cluster.start(say).failures.values():
+            raise trouble
+    servers = cluster.file.members
+    click.echo(f"{folder}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
+    for member in cluster.file.of(METASERVER):
+        where = f"{cluster.file.address}:{member.port}"
+        click.echo(
+            "its metaserver waits to become a member. Their number must be odd, so add two at once:"
+            f"\n  tidefs cluster add {folder} --address {where} --address OTHER:PORT"
+        )
+    click.echo(f"mount it:  tidefs mount {folder} MOUNTPOINT")

@@ -1,0 +1,1 @@
+"""What `tidefs fsck` does: it has the servers look at everything, and waits for repairs."""

@@ -1,0 +1,83 @@
+"""Whether each chunk has its copies, and no server has garbage for good.
+
+Chunks are written, copied and deleted meanwhile. So what looks wrong is looked at again until it is
+right, or was wrong for too long.
+"""
+
+from collections.abc import Callable, Iterable
+
+import trio
+
+from ...fs.messages.check import CheckCopies, CopiesFound
+from ..admin.leader_client import LeaderClient
+from ..console import count
+from .progress import Progress
+
+LACKING_S = 15.0
+"""So long a copy may be missing while a write goes on without it."""
+GARBAGE_S = 60.0
+"""Garbage is deleted after a grace period of 24 s, a little at a time."""
+LOOK_AGAIN_S = 1.0
+ASKED_AT_ONCE = 500
+REMEMBERED_MAX = 10_000
+
+
+def lacks(one: CopiesFound) -> bool:
+    """Whether there are fewer copies than wanted, even when all servers are up."""
+    return one.good + one.away < one.wanted
+
+
+class CopyCheck:
+    """What was looked at and found so far."""
+
+    def __init__(self, leader: LeaderClient) -> None:
+        self._leader = leader
+        self.chunks = 0
+        self.suspects: dict[int, CopiesFound] = {}
+        """What looked wrong, by handle."""
+        self.is_complete = True
+        """No: there were too many to remember."""
+
+    async def look(self, chunks: int, say: Callable[[str], None]) -> None:
+        """Look at all chunks once. There are about so many."""
+        progress = Progress("comparing copies", lambda done: count(done, "chunk"), say)
+        after, is_over = 0, False
+        while not is_over:
+            part = await self._leader.ask(CheckCopies(after, []))
+            after, is_over = part.after, part.is_over
+            self.chunks += part.chunks
+            self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
+            progress.at(self.chunks, chunks)
+            if len(self.suspects) > REMEMBERED_MAX:
+                self.is_complete = False
+                return
+
+    async def confirm(self) -> None:
+        """Keep only what stays wrong."""
+        began = trio.current_time()
+        while self.suspects:
+            passed_s = trio.current_time() - began
+            waiting = [
+                one
+                for one in self.suspects.values()
+                if passed_s < (LACKING_S if lacks(one) else GARBAGE_S)
+            ]
+            if not waiting:
+                return
+            await trio.sleep(LOOK_AGAIN_S)
+            await self.look_again(self.suspects)
+
+    async def look_again(self, handles: Iterable[int]) -> None:
+        """Look at these chunks; the suspects among them are what is wrong at this moment."""
+        some = list(handles)
+        for start in range(0, len(some), ASKED_AT_ONCE):
+            asked = some[start : start + ASKED_AT_ONCE]
+            part = await self._leader.ask(CheckCopies(0, asked))
+            for handle in asked:
+                self.suspects.pop(handle, None)
+            self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
+
+
+def _is_suspect(one: CopiesFound) -> bool:
+    """Copies on servers that are down may be good: those servers are named instead."""
+    return lacks(one) or bool(one.useless) or one.good > one.wanted

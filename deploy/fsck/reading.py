@@ -1,0 +1,143 @@
+"""``--read``: every chunkserver reads all its chunks, and says which blocks are damaged."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.check import CopiesFound, ListDamage, ReadCopies
+from ...fs.process.quantities import format_size
+from ..admin.leader_client import LeaderClient
+from .progress import Progress
+
+READ_TIMEOUT_MS = 60_000
+TOLD_WITHIN_S = 10.0
+"""A chunkserver tells the leader what it has found, once it has read the whole chunk."""
+ASK_AGAIN_S = 0.2
+
+
+class Replica(NamedTuple):
+    """A chunk on a server."""
+
+    server: int
+    handle: int
+
+
+class Reading:
+    """What was read and found so far."""
+
+    def __init__(self, leader: LeaderClient) -> None:
+        self._leader = leader
+        self._known = -1
+        self.damaged: dict[Replica, set[int]] = {}
+        """By replica, the offsets of its damaged blocks."""
+        self.earlier: dict[Replica, set[int]] = {}
+        """The same for what was met since the last report, and is not damaged any more."""
+        self.inodes: dict[int, int] = {}
+        """By damaged chunk, that of its file."""
+        self.unread: dict[Replica, str] = {}
+        """Replicas that could not be read, and why."""
+        self.failed: dict[int, TideError] = {}
+        """Servers that did not read everything."""
+        self.complete: set[int] = set()
+        """Servers that did."""
+        self.read_bytes = 0
+
+    async def begin(self) -> None:
+        """What others find counts as well: a replica may be replaced before its turn to be read
+        comes."""
+        now = await self._leader.ask(ListDamage(-1))
+        at = now.reported
+        while at < now.number:
+            part = await self._leader.ask(ListDamage(at))
+            for server, handle, offset, inode in part.blocks:
+                if inode:  # otherwise its file is gone
+                    self.earlier.setdefault(Replica(server, handle), set()).add(offset)
+                    self.inodes[handle] = inode
+            at = part.number if part.blocks else now.number
+        self._known = at
+
+    async def end(self) -> None:
+        """Everything that was met is in a report; also what was met again since."""
+        is_new = False
+        while not is_new:
+            news = await self._leader.ask(ListDamage(self._known, reported=True))
+            is_new = any(
+                offset not in self.damaged.get(Replica(server, handle), ())
+                for server, handle, offset, _ in news.blocks
+            )
+            if not news.blocks:
+                return
+            self._known = news.number
+
+    async def read(self, servers: Sequence[int], say: Callable[[str], None]) -> None:
+        """All of them read at the same time."""
+        progress = Progress("reading all copies", format_size, say)
+        done, stored = dict.fromkeys(servers, 0), dict.fromkeys(servers, 0)
+
+        async def read_one(server: int) -> None:
+            after, is_over = 0, False
+            while not is_over:
+                try:
+                    found = await self._leader.ask(
+                        ReadCopies(server, after), timeout_ms=READ_TIMEOUT_MS
+                    )
+                except TideError as error:
+                    self.failed[server] = error
+                    return
+                after, is_over = found.after, found.is_over
+                self._note(server, found.damaged)
+                self.unread |= {Replica(server, handle): why for handle, why in found.unread}
+                done[server] += found.read_bytes
+                stored[server] = found.stored_bytes
+                progress.at(sum(done.values()), sum(stored.values()))
+            self.complete.add(server)
+
+        async with trio.open_nursery() as nursery:
+            for server in servers:
+                nursery.start_soon(read_one, server)
+        self.read_bytes = sum(done.values())
+        await self._learn_from_leader()
+        for replica, offsets in self.damaged.items():
+            self.earlier.get(replica, set()).difference_update(offsets)
+
+    def is_lost(self, copies: CopiesFound) -> bool:
+        """Whether all copies of a chunk have the same damaged block."""
+        if copies.good or copies.away or not copies.useless:
+            return False
+        replicas = [Replica(server, copies.handle) for server in copies.useless]
+        return bool(set.intersection(*(self.damaged.get(one, set()) for one in replicas)))
+
+    async def is_good(self, replica: Replica) -> bool:
+        """Read it once more."""
+        request = ReadCopies(replica.server, 0, (replica.handle,))
+        found = await self._leader.ask(request, timeout_ms=READ_TIMEOUT_MS)
+        return not (found.damaged or found.unread)
+
+    def _note(self, server: int, blocks: Iterable[tuple[int, int, int]]) -> None:
+        for handle, _, offset in blocks:
+            self.damaged.setdefault(Replica(server, handle), set()).add(offset)
+
+    async def _learn_from_leader(self) -> None:
+        """Until it knows of all that was found here. A new leader never will."""
+        told: set[Replica] = set()
+        with trio.move_on_after(TOLD_WITHIN_S):
+            while True:
+                news = await self._leader.ask(ListDamage(self._known))
+                self._known = news.number
+                for server, handle, offset, inode in news.blocks:
+                    told.add(Replica(server, handle))
+                    self.inodes[handle] = inode
+                    self._note(server, [(handle, 0, offset)])
+                if not news.blocks:
+                    if told >= self.damaged.keys():
+                        return
+                    await trio.sleep(ASK_AGAIN_S)
+
+
+def why_not_read(error: TideError) -> str:
+    """Why a server has not read everything."""
+    if error.code is Code.UNKNOWN_METHOD:
+        return "it runs an earlier release, which cannot read everything when asked"
+    return error.detail or str(error)

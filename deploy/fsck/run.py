@@ -1,0 +1,213 @@
+"""One run of ``tidefs fsck``, from the first question to the report."""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.check import CopiesFound
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.meta import GetStatus, ServerStatus
+from ..admin.group_view import GroupObserver, MemberView
+from ..admin.leader_client import LeaderClient
+from ..admin.paths import paths_of
+from ..console import count
+from . import words
+from .copies import LOOK_AGAIN_S, CopyCheck
+from .reading import Reading, Replica, why_not_read
+from .report import Finding, Report, Skipped
+from .state import StateCheck
+
+STUCK_S = 90.0
+"""Without any progress for so long, what is left cannot be repaired."""
+REPAIRS_MAX = 3
+"""How often damage that is still there afterwards is reported again."""
+
+
+class Options(NamedTuple):
+    """``read``: every byte of every copy. ``repair``: and wait until it is done."""
+
+    read: bool
+    repair: bool
+
+
+class Run:
+    """The parts of the check, one after the other."""
+
+    def __init__(
+        self, observer: GroupObserver, report: Report, options: Options, say: Callable[[str], None]
+    ) -> None:
+        self._leader = leader = LeaderClient(observer)
+        self._state = StateCheck(observer, say)
+        self._report = report
+        self._options = options
+        self._say = say
+        self._reading = Reading(leader)
+        self._copies = CopyCheck(leader)
+        self._wrong: dict[int, CopiesFound] = {}
+        """Copies that were wrong before any repair."""
+        self._damaged: list[Replica] = []
+        self._lost: set[int] = set()
+        """Chunks with a block that is damaged in all copies."""
+
+    async def run(self) -> None:
+        """Fill in the report. TideError: no metaserver leads, or it refuses."""
+        await self._check_state()
+        status = await self._leader.ask(GetStatus())
+        servers = [server for server in status.servers if server.role == CHUNKSERVER]
+        if self._options.read:
+            await self._read(servers)
+        await self._compare(status.chunks)
+        if self._options.repair and (self._wrong or self._damaged):
+            await self._repair()
+        for server in (await self._leader.ask(GetStatus())).servers:
+            if server.role == CHUNKSERVER and server.state != "up":
+                why = "it is down, so nobody knows about its copies: start it, and check again"
+                self._skip(words.chunkserver(server.server), why)
+        await self._describe()
+
+    def _skip(self, thing: str, reason: str) -> None:
+        self._report.skipped.append(Skipped(thing, reason))
+
+    # --- the parts -----------------------------------------------------------------------------
+
+    async def _check_state(self) -> None:
+        """The leader first, which corrects its state and that of all."""
+        try:
+            first, last = await self._state.of_leader(repair=self._options.repair)
+        except TideError as error:
+            if error.code is not Code.NOT_SUPPORTED:
+                raise
+            self._skip("the repair of the metadata", error.detail)
+            first, last = await self._state.of_leader(repair=False)
+        self._report.records = last.rows
+        left = {one.thing for one in last.findings}
+        for one in first.findings:
+            if one.thing not in left:
+                self._add(words.of_state(one), is_repaired=True)
+        for one in last.findings:
+            self._add(words.of_state(one), is_repaired=False)
+        if not last.is_complete:
+            self._skip("the rest of the metadata", "too much is wrong already: repair that first")
+        async with trio.open_nursery() as nursery:
+            for member in (await self._state.members())[1:]:
+                nursery.start_soon(self._check_follower, member, left)
+
+    async def _check_follower(self, member: MemberView, known: set[str]) -> None:
+        name = f"metaserver {member.id}"
+        try:
+            checked = await self._state.check(member)
+        except TideError as error:
+            self._skip(f"the state of {name}", why_not_read(error))
+            return
+        for one in checked.findings:
+            if one.thing not in known:
+                self._add(words.of_follower(name, one), is_repaired=False)
+
+    async def _read(self, servers: Sequence[ServerStatus]) -> None:
+        reading = self._reading
+        await reading.begin()
+        up = [one.server for one in servers if one.state == "up"]
+        self._say(f"{count(len(up), 'chunkserver')} read all their chunks")
+        await reading.read(up, self._say)
+        self._damaged = list(reading.damaged)
+        self._report.read_bytes = reading.read_bytes
+        for server, error in reading.failed.items():
+            self._skip(f"the bytes on {words.chunkserver(server)}", why_not_read(error))
+        for replica, why in reading.unread.items():
+            name = f"{words.chunk(replica.handle, ())} on {words.chunkserver(replica.server)}"
+            self._skip(name, f"it could not be read: {why}")
+
+    async def _compare(self, chunks: int) -> None:
+        copies = self._copies
+        await copies.look(chunks, self._say)
+        if not copies.is_complete:
+            self._skip(
+                f"the copies of {count(max(0, chunks - copies.chunks), 'chunk')}",
+                "too many others are wrong already: repair those, and check again",
+            )
+        for handle in {replica.handle for replica in self._damaged} & copies.suspects.keys():
+            # The damage is a finding of its own.
+            if self._reading.is_lost(copies.suspects.pop(handle)):
+                self._lost.add(handle)
+        await copies.confirm()
+        self._report.chunks = copies.chunks
+        self._wrong = dict(copies.suspects)
+
+    # --- repair --------------------------------------------------------------------------------
+
+    async def _repair(self) -> None:
+        """The cluster repairs copies by itself as soon as it knows of them: wait until it has."""
+        lost = [replica for replica in self._damaged if replica.handle in self._lost]
+        left = [replica for replica in self._damaged if replica.handle not in self._lost]
+        handles = {*self._wrong, *(replica.handle for replica in left)}
+        if not handles:
+            return
+        blocks = sum(len(self._reading.damaged[replica]) for replica in left)
+        self._say(
+            f"repairing {count(blocks, 'damaged block')} and"
+            f" {count(len(self._wrong), 'chunk')} with wrong copies"
+        )
+        for _ in range(REPAIRS_MAX):
+            is_done = await self._wait_repaired(handles)
+            left = [replica for replica in left if not await self._is_good(replica)]
+            if not (left and is_done):
+                break
+        self._damaged = lost + left
+
+    async def _wait_repaired(self, handles: set[int]) -> bool:
+        """Whether these chunks have their copies. No: there is no progress any more."""
+        copies, least, since_s = self._copies, None, trio.current_time()
+        while True:
+            await copies.look_again(handles)
+            missing = sum(
+                abs(one.wanted - one.good) + len(one.useless) for one in copies.suspects.values()
+            )
+            if not missing:
+                return True
+            if least is None or missing < least:
+                least, since_s = missing, trio.current_time()
+            elif trio.current_time() - since_s > STUCK_S:
+                return False
+            await trio.sleep(LOOK_AGAIN_S)
+
+    async def _is_good(self, replica: Replica) -> bool:
+        """No: it is damaged, or its server is lost. That one is not asked again."""
+        failed = self._reading.failed
+        if replica.server in failed:
+            return False
+        try:
+            return await self._reading.is_good(replica)
+        except TideError as error:
+            failed[replica.server] = error
+            self._skip(f"the bytes on {words.chunkserver(replica.server)}", why_not_read(error))
+            return False
+
+    # --- the findings --------------------------------------------------------------------------
+
+    async def _describe(self) -> None:
+        reading = self._reading
+        inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
+        paths = await paths_of(self._leader, inodes - {0})
+        still_wrong = self._copies.suspects
+        for handle, one in self._wrong.items():
+            is_repaired = self._options.repair and handle not in still_wrong
+            self._add(words.of_copies(still_wrong.get(handle, one), paths), is_repaired)
+        for replica, offsets in reading.damaged.items():
+            its = paths.get(reading.inodes.get(replica.handle, 0), ())
+            finding = words.of_bytes(
+                replica, len(offsets), its, is_lost=replica.handle in self._lost
+            )
+            self._add(finding, self._options.repair and replica not in self._damaged)
+        for replica, offsets in reading.earlier.items():
+            its = paths.get(reading.inodes.get(replica.handle, 0), ())
+            if offsets:
+                finding = words.of_bytes(replica, len(offsets), its, is_lost=False)
+                self._add(finding, is_repaired=replica.server in reading.complete)
+        if self._options.read:
+            await reading.end()
+
+    def _add(self, finding: Finding, is_repaired: bool) -> None:
+        finding.repaired = is_repaired
+        self._report.findings.append(finding)

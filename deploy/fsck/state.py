@@ -1,0 +1,105 @@
+"""Whether names, links, counters and the maps of chunks agree: each metaserver checks its state."""
+
+from collections.abc import Callable
+from random import SystemRandom
+from typing import NamedTuple
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.check import CheckState, RepairState, StateFinding
+from ..admin.group_view import (
+    LEADER,
+    NOT_IN_GROUP,
+    RETRYABLE,
+    VIEW_INTERVAL_MS,
+    GroupObserver,
+    MemberView,
+)
+from ..console import count
+from .progress import Progress
+
+BUSY_S = 40.0
+"""A check that was interrupted goes on for half a minute."""
+PATIENCE_S = 3_600.0
+"""So long it begins again after a change of leader."""
+REPLY_TIMEOUT_MS = 20_000
+REPAIR_TIMEOUT_MS = 600_000
+ROUNDS_MAX = 12
+"""Some things can be seen, and corrected, only when others are right."""
+RUN_END = 1 << 63
+
+
+class Checked(NamedTuple):
+    """The result for one member. ``run`` identifies it."""
+
+    run: int
+    findings: list[StateFinding]
+    rows: int
+    is_complete: bool
+
+
+class StateCheck:
+    """Asks members, and has the leader correct the state."""
+
+    def __init__(self, observer: GroupObserver, say: Callable[[str], None]) -> None:
+        self._observer = observer
+        self._say = say
+
+    async def members(self) -> list[MemberView]:
+        """The leader first. NOT_LEADER: there is none."""
+        view = await self._observer.wait_leader()
+        found = [one for one in view.members if not _is_outside(one)]
+        return sorted(found, key=lambda one: one.status is None or one.status.role != LEADER)
+
+    async def check(self, member: MemberView) -> Checked:
+        """What a member finds in its state. TideError: it does not answer."""
+        run = SystemRandom().randrange(1, RUN_END)
+        progress = Progress(
+            "checking names and counters", lambda rows: count(rows, "record"), self._say
+        )
+        findings: list[StateFinding] = []
+        began = trio.current_time()
+        while True:
+            try:
+                told = await self._observer.client.ask(
+                    member.addresses, CheckState(run, len(findings)), timeout_ms=REPLY_TIMEOUT_MS
+                )
+            except TideError as error:
+                if error.code is not Code.BUSY or trio.current_time() - began > BUSY_S:
+                    raise
+                await trio.sleep(1)
+                continue
+            findings += told.findings
+            progress.at(told.rows, told.total)
+            if told.is_over:
+                return Checked(run, findings, told.rows, told.is_complete)
+
+    async def of_leader(self, *, repair: bool) -> tuple[Checked, Checked]:
+        """What was wrong in the state of the leader at first, and what is left after the repair.
+        When another one leads meanwhile it begins again."""
+        began = trio.current_time()
+        while True:
+            leader = (await self.members())[0]
+            try:
+                return await self._repair(leader) if repair else 2 * (await self.check(leader),)
+            except TideError as error:
+                if error.code not in RETRYABLE or trio.current_time() - began > PATIENCE_S:
+                    raise
+            await trio.sleep(VIEW_INTERVAL_MS / 1000)
+
+    async def _repair(self, leader: MemberView) -> tuple[Checked, Checked]:
+        """Until nothing more can be corrected."""
+        first = last = await self.check(leader)
+        for _ in range(ROUNDS_MAX):
+            if not any(one.repairable for one in last.findings):
+                break
+            self._say(f"correcting {count(len(last.findings), 'finding')} in names and counters")
+            request = RepairState(last.run)
+            await self._observer.client.ask(leader.addresses, request, timeout_ms=REPAIR_TIMEOUT_MS)
+            last = await self.check(leader)
+        return first, last
+
+
+def _is_outside(one: MemberView) -> bool:
+    return one.status is not None and one.status.role in NOT_IN_GROUP

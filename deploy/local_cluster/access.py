@@ -1,0 +1,91 @@
+"""The authority of a cluster on this machine, and the identities of its servers. Who else may use
+the cluster is in its state."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from ...fs.access.keyring import IDENTITY, credentials_in
+from ...fs.messages.access import OWNER
+from ...fs.messages.hello import CLIENT
+from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.network import Speaker
+from ...fs.ports.replace_file import replace_file
+from ...fs.tls.certificates import Authority, issue, new_authority, new_key, public_half
+from ...fs.tls.network import Credentials
+from .cluster_file import Member
+
+ACCESS = "access"
+CERTIFICATE, KEY = "certificate.pem", "key.pem"
+
+
+def authority(folder: Path) -> str:
+    """The certificate of the authority of the cluster in a folder, in PEM."""
+    return _files(folder).text(AUTHORITY)
+
+
+def make_authority(folder: Path, cluster: str) -> None:
+    """Make the authority of a cluster, unless it has one."""
+    if not authority(folder):
+        made = new_authority(cluster)
+        _write(folder / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)])
+
+
+def identify(folder: Path, cluster: str, member: Member) -> None:
+    """Give a server a new identity: a lost one may have had its name, with another number. On a
+    machine without the authority's key it has got one when the machine joined."""
+    speaker = Speaker(cluster, member.role, member.server)
+    own = _issued(folder, speaker)
+    if own is not None:
+        keep_identity(folder / member.name, *own)
+
+
+def identify_owner(folder: Path, cluster: str, sockets: Path) -> None:
+    """Put an identity beside the sockets: for who may use these, and needs a metaserver on another
+    machine."""
+    own = _issued(folder, Speaker(cluster, CLIENT, OWNER))
+    if own is None:
+        joined = folder / ACCESS / cluster
+        own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
+    keep_identity(sockets, *own)
+    _write(sockets / IDENTITY, [(AUTHORITY, authority(folder).encode())])
+
+
+def keep_identity(folder: Path, certificate: bytes, key: bytes) -> None:
+    """Write an identity into its place below a folder."""
+    _write(folder / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
+
+
+def take_over(folder: Path, cluster: str) -> Credentials:
+    """The identity that this machine has got for its servers. Its authority is theirs."""
+    joined = credentials_in(folder / ACCESS / cluster)
+    _write(folder / ACCESS, [(AUTHORITY, joined.authority.encode())])
+    return joined
+
+
+def _issued(folder: Path, speaker: Speaker) -> tuple[bytes, bytes] | None:
+    """A certificate and its key; None: the authority's key is not here."""
+    files = _files(folder)
+    signing = files.text(AUTHORITY_KEY)
+    if not signing:
+        return None
+    key = new_key()
+    signer = Authority(files.text(AUTHORITY).encode(), signing.encode())
+    return issue(signer, speaker, public_half(key)), key
+
+
+def _files(folder: Path) -> AuthorityFiles:
+    return AuthorityFiles(RealDisk(str(folder / ACCESS)))
+
+
+def _write(folder: Path, files: Sequence[tuple[str, bytes]]) -> None:
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    disk = RealDisk(str(folder))
+
+    async def write() -> None:
+        for name, content in files:
+            await replace_file(disk, name, [content])
+
+    trio.run(write)

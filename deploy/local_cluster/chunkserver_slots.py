@@ -1,0 +1,53 @@
+"""Changes of the chunkservers in the folder of a cluster. The folder must be locked."""
+
+from collections.abc import Collection, Sequence
+from itertools import count
+from pathlib import Path
+
+import msgspec
+
+from ...fs.messages.hello import CHUNKSERVER
+from ..exits import Exit, Failure
+from . import data_folders
+from .cluster import Cluster, free_ports
+from .cluster_file import CHUNKSERVERS_MAX, Member, new_server_id, write
+
+
+def check_number(cluster: Cluster, number: int) -> None:
+    """Failure(USAGE) when so many more chunkservers cannot be added."""
+    there = len(cluster.file.of(CHUNKSERVER))
+    if not 1 <= number <= CHUNKSERVERS_MAX - there:
+        raise Failure(
+            Exit.USAGE,
+            f"--count {number}: {cluster.folder} has {there} chunkservers, and can have"
+            f" {CHUNKSERVERS_MAX} at most",
+        )
+
+
+def add_chunkservers(cluster: Cluster, number: int, labels: Sequence[str]) -> list[Member]:
+    """Name ``number`` new chunkservers in ``cluster.toml``. Their folders are made at their first
+    start."""
+    file = cluster.file
+    taken = {member.name for member in file.members}
+    free = (name for place in count(1) if (name := f"chunk-{place}") not in taken)
+    ports = free_ports(number) if any(one.port for one in file.members) else [0] * number
+    new = [
+        Member(CHUNKSERVER, next(free), new_server_id(), port, labels=list(labels))
+        for port in ports
+    ]
+    for member in new:
+        data_folders.set_aside(cluster.folder, member.name)  # left by an interrupted removal
+    cluster.file = file.with_members([*file.members, *new])
+    write(cluster.folder, cluster.file)
+    return new
+
+
+def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str, Path | None]:
+    """Forget chunkservers that do not run; the new paths of their folders by name."""
+    file = cluster.file
+    names = [member.name for member in file.members if member.server in servers]
+    left = file.with_members([one for one in file.members if one.server not in servers])
+    copies = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
+    cluster.file = msgspec.structs.replace(left, replicas=copies)
+    write(cluster.folder, cluster.file)
+    return {name: data_folders.set_aside(cluster.folder, name) for name in names}

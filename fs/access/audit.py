@@ -1,0 +1,80 @@
+"""Who did what: a line in the log for each administrative request, and for each request that was
+refused for lack of rights. They begin with ``audit:``.
+
+Nobody can fill a disk with them: of each machine there are at most LINES_PER_MINUTE, and the next
+one says how many are missing.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from ..messages import access, check, chunkservers, raft, snapshots, volumes
+from ..messages.base import Request
+from ..ports.clock import Clock
+from ..rpc.peer import Peer
+
+LINES_PER_MINUTE = 30
+MACHINES_MAX = 1_000
+"""With more of them in one minute the oldest is forgotten."""
+_MINUTE_NS = 60 * 10**9
+_TEXT_MAX = 300
+
+ACTS = frozenset(
+    {
+        *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
+        *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.SetSchedule),
+        *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
+        *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
+        *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),
+    }
+)
+"""Administrative requests."""
+
+log = logging.getLogger(__name__)
+
+
+class Audit:
+    """That of one server."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._minute = 0
+        self._lines: dict[str, int] = {}
+        """By machine, in this minute."""
+
+    def asked(self, peer: Peer, who: str, request: Request[Any]) -> None:
+        """An administrative request has come. ``who``: the name of the machine."""
+        self._write(peer, who, "asks for", request, "")
+
+    def refused(self, peer: Peer, who: str, request: Request[Any], why: str) -> None:
+        """Somebody has asked what it may not."""
+        self._write(peer, who, "may not do", request, f": {why}")
+
+    def _write(self, peer: Peer, who: str, what: str, request: Request[Any], why: str) -> None:
+        minute = self._clock.monotonic_ns() // _MINUTE_NS
+        if minute != self._minute:
+            for name, count in self._lines.items():
+                if count > LINES_PER_MINUTE:
+                    log.warning("audit: %s: %d lines are left out", name, count - LINES_PER_MINUTE)
+            self._minute, self._lines = minute, {}
+        if who not in self._lines and len(self._lines) >= MACHINES_MAX:
+            del self._lines[next(iter(self._lines))]
+        count = self._lines[who] = self._lines.get(who, 0) + 1
+        if count <= LINES_PER_MINUTE:
+            shown = _described(request)
+            log.info("audit: %s, %s: %s %s%s", who, peer.name, what, shown, why)
+
+
+def _described(request: Request[Any]) -> str:
+    """The request without secrets, and without bytes that are no text."""
+    fields = [
+        f"{name}={getattr(request, name)!r}"
+        for name in request.__struct_fields__
+        if name not in _LEFT_OUT
+    ]
+    return f"{type(request).__name__}({', '.join(fields)})"[:_TEXT_MAX]
+
+
+_LEFT_OUT = {"secret", "public_key", "capability", "source_capability", "nonce"}

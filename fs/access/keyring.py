@@ -1,0 +1,131 @@
+"""The identities that this user has got from clusters, each in a folder of its own.
+
+::
+
+    CLUSTER/authority.pem     the certificate of the cluster's authority
+    CLUSTER/certificate.pem   who this machine is there
+    CLUSTER/key.pem           proves it
+    CLUSTER/addresses         where the cluster was reached, one address a line
+    CLUSTER/limits            what this machine may do there; missing: everything
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from ..errors import Code, TideError
+from ..messages.access import Enrolled
+from ..ports.network import Listener, Network, Stream
+from ..tls.network import Credentials, TlsNetwork
+
+FOLDER = "tidefs/identities"
+LIMITS = "limits"
+IDENTITY = "identity"
+
+
+def own_folder() -> Path:
+    """Where this user keeps them (XDG Base Directory Specification)."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / FOLDER
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """What a machine may do in a cluster: see ``Access``. The servers enforce it."""
+
+    volume: int = 0
+    read_only: bool = False
+
+
+class Keyring:
+    """All of them."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def find(self, address: str) -> Credentials | None:
+        """The identity for the cluster at this address, if there is one."""
+        folder = self._folder_for(address)
+        return None if folder is None else credentials_in(folder)
+
+    def limits(self, addresses: Iterable[str]) -> Limits:
+        """What this machine may do in the cluster at one of these addresses."""
+        folder = next(filter(None, map(self._folder_for, addresses)), None)
+        if folder is None or not (folder / LIMITS).exists():
+            return Limits()
+        return msgspec.json.decode((folder / LIMITS).read_bytes(), type=Limits)
+
+    def _folder_for(self, address: str) -> Path | None:
+        for listed in sorted(self._folder.glob("*/addresses")):
+            if address in listed.read_text().splitlines():
+                return listed.parent
+        return None
+
+    def keep(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
+        """Keep a new identity, in place of the one that was there."""
+        folder = self._folder / enrolled.cluster
+        limits = Limits(enrolled.volume, enrolled.read_only)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        addresses = "".join(f"{address}\n" for address in at)
+        for name, content in (
+            ("addresses", b""),  # the others belong together
+            ("authority.pem", authority),
+            ("certificate.pem", enrolled.certificate),
+            (LIMITS, msgspec.json.encode(limits)),
+            ("key.pem", key),
+            ("addresses", addresses.encode()),
+        ):
+            new = folder / f"{name}.new"
+            new.unlink(missing_ok=True)
+            with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(file.fileno())
+            new.replace(folder / name)
+
+
+def credentials_in(folder: Path) -> Credentials:
+    """The identity in a folder."""
+    key = folder / "key.pem"
+    if key.stat().st_mode & 0o077:
+        raise TideError(
+            Code.BAD_CONFIG,
+            f"others can read {key}, which proves who this machine is: `chmod 600 {key}`",
+        )
+    authority = (folder / "authority.pem").read_text()
+    return Credentials(str(folder / "certificate.pem"), str(key), authority)
+
+
+class ClientNetwork:
+    """The network of a client: under TLS where it has an identity for the first address, and from
+    then on for all of them, since a process uses one cluster."""
+
+    def __init__(self, inner: Network, keyring: Keyring, own: Path | None) -> None:
+        """``own``: the folder that has the identity as soon as there is one; else the keyring is
+        searched."""
+        self._inner = inner
+        self._keyring = keyring
+        self._own = own
+        self._secure: TlsNetwork | None = None
+
+    async def connect(self, address: str) -> Stream:
+        if self._secure is None and address.startswith("tcp:"):
+            found = self._find(address)
+            if found is not None:
+                self._secure = TlsNetwork(self._inner, found)
+        return await (self._secure or self._inner).connect(address)
+
+    async def listen(self, address: str) -> Listener:
+        return await self._inner.listen(address)
+
+    def _find(self, address: str) -> Credentials | None:
+        if self._own is not None:
+            return credentials_in(self._own) if self._own.exists() else None
+        return self._keyring.find(address)
+
+
+def client_network(network: Network, own: Path | None = None) -> Network:
+    """A network with the identities of this user, or with the one in the folder ``own``."""
+    return ClientNetwork(network, Keyring(own_folder()), own)

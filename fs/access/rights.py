@@ -1,0 +1,105 @@
+"""What a client or a chunkserver may ask of a server over the network. Pure.
+
+The rest is between metaservers: votes, the log, snapshots, what chunkservers are told. A server
+lets a request through only if it is named here. Over a Unix socket everything may be asked.
+"""
+
+from typing import Any
+
+from ..messages import (
+    access,
+    check,
+    chunk,
+    chunkservers,
+    locks,
+    meta,
+    modlog,
+    names,
+    promises,
+    raft,
+    snapshots,
+    volumes,
+)
+from ..messages.base import METHODS, Request
+
+OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol})
+"""What somebody without an identity may ask."""
+
+OF_CLIENTS = frozenset(
+    {
+        *(meta.Lookup, meta.GetAttributes, meta.ReadLink, meta.ReadDirectory, meta.ListXattrs),
+        *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
+        *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents, names.FindNames),
+        *(meta.OpenSession, meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
+        *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
+        *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
+        *(meta.Commit, meta.CreateUnnamed, meta.Punch, meta.NoteReadings, meta.Publish),
+        *(modlog.BeginLog, modlog.Reintegrate),
+        *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
+        locks.ListLocks,
+        *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
+        *(volumes.ListVolumes, volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume),
+        volumes.RemoveVolume,
+        *(
+            snapshots.CreateSnapshot,
+            snapshots.RemoveSnapshot,
+            snapshots.ListSnapshots,
+            snapshots.ListChanges,
+        ),
+        *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
+        *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
+        *(raft.GetMember, raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership),
+        *(raft.GetMetrics, access.Identify),
+        *(check.CheckCopies, check.ReadCopies, check.ListDamage),
+        *(check.CheckState, check.RepairState),
+        *(chunkservers.ListChunkservers, chunkservers.DrainChunkservers),
+        chunkservers.ForgetChunkservers,
+    }
+)
+
+
+OF_THE_UNLIMITED = frozenset(
+    {
+        *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
+        *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
+        *(names.FindNames, locks.ListLocks),
+        *(
+            snapshots.CreateSnapshot,
+            snapshots.RemoveSnapshot,
+            snapshots.ListSnapshots,
+            snapshots.ListChanges,
+        ),
+        *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
+        *(check.CheckCopies, check.ReadCopies, check.ListDamage),
+        *(check.CheckState, check.RepairState),
+        access.Identify,
+        *(chunkservers.ListChunkservers, chunkservers.DrainChunkservers),
+        chunkservers.ForgetChunkservers,
+    }
+)
+"""What a client may not ask whose access is limited to a volume, to reading, or to one user."""
+
+OF_OWNERS = frozenset({access.ListAccess, access.AddAccess, access.RemoveAccess})
+"""What only the owner of the cluster may ask."""
+
+OF_CHUNKSERVERS = frozenset(
+    {
+        *(raft.GetMember, chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
+        *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk),
+        chunk.GetBlockSums,
+    }
+)
+"""What a chunkserver may ask: who has taken one over has the bytes there, but not the names."""
+
+
+def reserved(request: Request[Any], of: access.Access | None) -> str | None:
+    """The name of what a client with this access may not ask: the request, or a step of it."""
+    allowed = OF_CLIENTS
+    if of is None or of.is_limited:
+        allowed -= OF_THE_UNLIMITED
+    elif of.is_owner:
+        allowed |= OF_OWNERS
+    kinds = [type(request)]
+    if isinstance(request, meta.Compound):
+        kinds += [METHODS[step.method] for step in request.steps if step.method in METHODS]
+    return next((kind.__name__ for kind in kinds if kind not in allowed), None)

@@ -1,0 +1,28 @@
+"""The network of a server that only machines with access may use."""
+
+from __future__ import annotations
+
+from ..errors import Code
+from ..messages.hello import Refusal
+from ..ports import Ports
+from ..ports.disk import Disk
+from ..rpc.connection import REFUSAL
+from ..rpc.frames import encode
+from ..tls.network import Credentials, TlsNetwork
+from .authority_files import AUTHORITY, AuthorityFiles
+
+WANTS_TLS = Refusal(
+    Code.ACCESS_DENIED,
+    "this server lets in only who has access: ask for a token, which `tidefs access add` prints",
+)
+
+
+def secured(ports: Ports, identity: str, access: Disk) -> tuple[Ports, AuthorityFiles]:
+    """The ports with TLS, and the files in the folder ``access``. ``identity``: the folder with the
+    certificate of the server."""
+    files = AuthorityFiles(access)
+    authority = files.text(AUTHORITY)
+    own = Credentials(f"{identity}/certificate.pem", f"{identity}/key.pem", authority)
+    refusal = b"".join(encode((REFUSAL, WANTS_TLS.code, WANTS_TLS.detail)))
+    network = TlsNetwork(ports.network, own, refusal)
+    return ports._replace(network=network), files

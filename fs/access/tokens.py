@@ -1,0 +1,101 @@
+"""Tokens: one line by which a machine gets an identity, once.
+
+A token has the secret that the cluster knows, and the beginning of the fingerprint of its
+authority. So the machine knows that it speaks with that cluster before it says the secret.
+"""
+
+from __future__ import annotations
+
+from base64 import b32decode, b32encode
+from collections.abc import Sequence
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from ..errors import Code, TideError
+from ..messages.access import Enrol, Enrolled, GetAuthority, Identify
+from ..messages.base import Message, Request
+from ..messages.hello import ANY_CLUSTER, CLIENT, METASERVER
+from ..ports import Ports
+from ..rpc.handshake import Identity
+from ..rpc.peer import connect, no_requests
+from ..tls.certificates import fingerprint, new_key, public_half
+from ..tls.network import Credentials, TlsNetwork
+from .keyring import Keyring
+
+SECRET_BYTES = 10
+FINGERPRINT_BYTES = 15
+
+R = TypeVar("R", bound=Message)
+
+
+class Token(NamedTuple):
+    """One of them."""
+
+    secret: bytes
+    fingerprint: bytes
+
+    def __str__(self) -> str:
+        return b32encode(self.secret + self.fingerprint).decode().lower()
+
+
+def new_token(secret: bytes, authority: bytes) -> Token:
+    """The token for a secret of the cluster with this authority."""
+    return Token(secret, fingerprint(authority)[:FINGERPRINT_BYTES])
+
+
+def parse_token(text: str) -> Token:
+    """INVALID: a part of it is missing, or it is something else."""
+    try:
+        data = b32decode(text.upper())
+    except ValueError:
+        data = b""
+    if len(data) != SECRET_BYTES + FINGERPRINT_BYTES:
+        raise TideError(
+            Code.INVALID, f"{text!r} is no token: copy the whole line that `tidefs access add` says"
+        )
+    return Token(data[:SECRET_BYTES], data[SECRET_BYTES:])
+
+
+async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: Keyring) -> Enrolled:
+    """Get an identity from the cluster at these addresses, and keep it."""
+    address = addresses[0]
+    told = await _ask(ports, Credentials("", "", ""), address, GetAuthority())
+    authority = told.certificate
+    if fingerprint(authority)[:FINGERPRINT_BYTES] != token.fingerprint:
+        raise TideError(
+            Code.WRONG_CLUSTER,
+            f"this token is of another cluster than the one at {address}: check the address",
+        )
+    key = new_key()
+    request = Enrol(token.secret, public_half(key))
+    enrolled = await _ask(ports, Credentials("", "", authority.decode()), address, request)
+    keyring.keep(enrolled, key, authority, addresses)
+    return enrolled
+
+
+async def identify(ports: Ports, own: Credentials, address: str, role: str) -> tuple[bytes, bytes]:
+    """Get an identity for a server of this machine, whose own identity allows that: the certificate
+    and the key."""
+    key = new_key()
+    found = await _ask(ports, own, address, Identify(role, public_half(key)))
+    return found.certificate, key
+
+
+async def _ask(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:
+    """One question, on a connection of its own."""
+    own = ports._replace(network=TlsNetwork(ports.network, credentials))
+    hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
+    outcome: R | TideError
+    async with trio.open_nursery() as nursery:
+        try:
+            peer = await connect(
+                own, address, hello, no_requests, nursery, expected_role=METASERVER
+            )
+            outcome = await peer.call(request)
+        except TideError as error:
+            outcome = error  # raised outside of the nursery, it is not in an exception group
+        nursery.cancel_scope.cancel()
+    if isinstance(outcome, TideError):
+        raise outcome
+    return outcome

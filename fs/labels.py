@@ -1,0 +1,31 @@
+"""Labels of chunkservers, such as ``rack=a``: what each of them says about its place. Pure."""
+
+import re
+from collections.abc import Collection, Iterable
+
+from .errors import Code, TideError
+
+LABELS_MAX = 16
+"""Of one server."""
+_LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}=[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+
+
+def check_labels(labels: Collection[str]) -> None:
+    """INVALID says what is wrong with them."""
+    for label in labels:
+        if _LABEL.fullmatch(label) is None:
+            raise TideError(
+                Code.INVALID,
+                f"{label!r} is not a label: write KEY=VALUE, such as rack=a, of letters, digits and"
+                " . _ -",
+            )
+    keys = [label.partition("=")[0] for label in labels]
+    if len(set(keys)) < len(keys):
+        raise TideError(Code.INVALID, f"{', '.join(labels)}: one key has two values")
+    if len(labels) > LABELS_MAX:
+        raise TideError(Code.INVALID, f"a server has {LABELS_MAX} labels at most")
+
+
+def value_of(labels: Iterable[str], key: str) -> str:
+    """The value of a label; empty: there is none."""
+    return next((label[len(key) + 1 :] for label in labels if label.startswith(f"{key}=")), "")

@@ -1,0 +1,65 @@
+"""Whether a user may read, write or search an inode: the access check of acl(5). Pure."""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from .acl import Acl, Tag
+from .attributes import Attributes, Kind
+
+READ, WRITE, SEARCH = 4, 2, 1
+SUPERUSER = 0
+GROUP_PERMISSIONS = 0o070
+"""These bits are the mask of a list. Without any of them Linux does not look into the list
+(acl_permission_check in fs/namei.c)."""
+
+
+class User(NamedTuple):
+    """Who asks. ``groups``: all groups of the user, also the primary one."""
+
+    uid: int
+    groups: Collection[int]
+
+    def owns(self, attributes: Attributes) -> bool:
+        """Whether the user may change the mode and the times of an inode."""
+        return self.uid in (SUPERUSER, attributes.uid)
+
+
+def permits(user: User, wanted: int, attributes: Attributes, acl: Acl | None) -> bool:
+    """Whether the user has all ``wanted`` permissions. ``acl``: the access control list; None: the
+    mode says all.
+
+    The owner of a file may always read and write it, as with NFS (RFC 1813, section 4.4): the
+    program may have opened it before its mode was changed.
+    """
+    if user.uid == SUPERUSER:
+        return True
+    if user.uid == attributes.uid:
+        if attributes.kind is Kind.FILE:
+            return True
+        return _has(attributes.mode >> 6, wanted)
+    if acl is None or not attributes.mode & GROUP_PERMISSIONS:
+        bits = attributes.mode >> 3 if attributes.gid in user.groups else attributes.mode
+        return _has(bits, wanted)
+    return _permits_by_list(user, wanted, attributes, acl)
+
+
+def _permits_by_list(user: User, wanted: int, attributes: Attributes, acl: Acl) -> bool:
+    mask = next(
+        (entry.permissions for entry in acl if entry.tag is Tag.MASK), READ | WRITE | SEARCH
+    )
+    for entry in acl:
+        if entry.tag is Tag.USER and entry.id == user.uid:
+            return _has(entry.permissions & mask, wanted)
+    of_groups = [
+        entry.permissions
+        for entry in acl
+        if (entry.tag is Tag.GROUP and entry.id in user.groups)
+        or (entry.tag is Tag.GROUP_OBJ and attributes.gid in user.groups)
+    ]
+    if of_groups:
+        return any(_has(permissions & mask, wanted) for permissions in of_groups)
+    return _has(attributes.mode, wanted)
+
+
+def _has(permissions: int, wanted: int) -> bool:
+    return permissions & wanted == wanted

@@ -1,0 +1,144 @@
+"""The authority of a cluster, and the certificates that it issues (RFC 5280).
+
+A certificate says which process of which cluster its holder is, as a URI. It does not expire: the
+servers decide at each connection who may still use them, by their own clock. So a wrong clock on
+another machine shuts nobody out.
+"""
+
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from ..errors import Code, TideError
+from ..ports.network import Speaker
+
+SCHEME = "tidefs://"
+_SINCE = datetime(2000, 1, 1, tzinfo=UTC)
+_UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # "no well-defined expiration date"
+
+
+class Authority(NamedTuple):
+    """What signs the certificates of a cluster, in PEM. Who has the key can let anybody in."""
+
+    certificate: bytes
+    key: bytes
+
+
+def new_key() -> bytes:
+    """A private key, in PEM."""
+    return ec.generate_private_key(ec.SECP256R1()).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.NoEncryption(),
+    )
+
+
+def public_half(key: bytes) -> bytes:
+    """The public key that belongs to a private one, both in PEM."""
+    return (
+        _private(key)
+        .public_key()
+        .public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+    )
+
+
+def new_authority(cluster: str) -> Authority:
+    """The authority of a new cluster, or of one that had none."""
+    key = new_key()
+    private = _private(key)
+    name = _named(f"TideFS cluster {cluster}"[:64])
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=True,
+        crl_sign=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    certificate = (
+        _of(name, name, private.public_key())
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage, critical=True)
+        .sign(private, hashes.SHA256())
+    )
+    return Authority(certificate.public_bytes(serialization.Encoding.PEM), key)
+
+
+def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
+    """The key that a certificate can be for. INVALID for one that is none."""
+    try:
+        public = serialization.load_pem_public_key(public_key)
+    except (ValueError, UnsupportedAlgorithm):
+        public = None
+    if not isinstance(public, ec.EllipticCurvePublicKey):
+        raise TideError(Code.INVALID, "that is not the public key of an elliptic curve")
+    return public
+
+
+def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
+    """A certificate for the holder of a key, in PEM. INVALID for a key that is none."""
+    public = check_public_key(public_key)
+    issuer = x509.load_pem_x509_certificate(authority.certificate).subject
+    uri = x509.UniformResourceIdentifier(uri_of(speaker))
+    certificate = (
+        _of(_named(f"TideFS {speaker.role}"), issuer, public)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+        .sign(_private(authority.key), hashes.SHA256())
+    )
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def uri_of(speaker: Speaker) -> str:
+    """How a certificate names its holder."""
+    machine = f".{speaker.machine:016x}" if speaker.machine else ""
+    return f"{SCHEME}{speaker.cluster}/{speaker.role}/{speaker.number:016x}{machine}"
+
+
+def speaker_in(uris: list[str]) -> Speaker | None:
+    """The holder of a certificate with these URIs; None: it is not one of TideFS."""
+    for uri in uris:
+        parts = uri.removeprefix(SCHEME).rsplit("/", 2)
+        if uri.startswith(SCHEME) and len(parts) == 3:
+            cluster, role, numbers = parts
+            return Speaker(cluster, role, *(int(number, 16) for number in numbers.split(".")))
+    return None
+
+
+def fingerprint(certificate: bytes) -> bytes:
+    """The SHA-256 of a certificate in PEM. INVALID for anything else."""
+    try:
+        return x509.load_pem_x509_certificate(certificate).fingerprint(hashes.SHA256())
+    except (ValueError, x509.InvalidVersion):
+        raise TideError(Code.INVALID, "that is not a certificate") from None
+
+
+def _private(key: bytes) -> ec.EllipticCurvePrivateKey:
+    found = serialization.load_pem_private_key(key, password=None)
+    assert isinstance(found, ec.EllipticCurvePrivateKey), "such keys are made here"
+    return found
+
+
+def _named(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+
+
+def _of(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(_SINCE)
+        .not_valid_after(_UNTIL)
+    )

@@ -1,0 +1,128 @@
+"""The network port with TLS 1.3 on TCP. Unix sockets stay as they are: the permissions of their
+folder decide who may use them."""
+
+from __future__ import annotations
+
+import logging
+import math
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from ..errors import Code, TideError
+from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
+from ..log import Once
+from ..messages.hello import CLIENT
+from ..ports.network import STRANGER, Listener, Network, Stream
+from .stream import PlainError, TlsStream
+
+log = logging.getLogger(__name__)
+
+
+class Credentials(NamedTuple):
+    """By what a process proves who it is, and checks others. ``certificate`` and ``key`` are the
+    paths of PEM files, empty for one that cannot prove anything yet. ``authority``: the certificate
+    of its cluster, in PEM; empty: anybody is believed."""
+
+    certificate: str
+    key: str
+    authority: str
+
+    def context(self, *, is_server: bool) -> ssl.SSLContext:
+        """For OpenSSL. BAD_CONFIG: a file cannot be used."""
+        purpose = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
+        context = ssl.SSLContext(purpose)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.check_hostname = False  # the certificate says which server of the cluster it is
+        context.verify_mode = ssl.CERT_OPTIONAL if is_server else ssl.CERT_REQUIRED
+        try:
+            if self.authority:
+                context.load_verify_locations(cadata=self.authority)
+            else:
+                context.verify_mode = ssl.CERT_NONE
+            if self.certificate:
+                context.load_cert_chain(self.certificate, self.key)
+        except (OSError, ValueError) as error:
+            raise TideError(
+                Code.BAD_CONFIG, f"{self.certificate} and {self.key} cannot be used: {error}"
+            ) from None
+        if is_server:
+            context.num_tickets = 0  # connections last long, and each proves its own identity
+        return context
+
+
+class TlsNetwork:
+    """The network of a process with an identity."""
+
+    def __init__(self, inner: Network, credentials: Credentials, refusal: bytes = b"") -> None:
+        """``refusal`` is sent to who speaks without TLS."""
+        self._inner = inner
+        self._refusal = refusal
+        self._to_servers = credentials.context(is_server=False)
+        self._credentials = credentials
+
+    async def connect(self, address: str) -> Stream:
+        stream = await self._inner.connect(address)
+        if not address.startswith("tcp:"):
+            return stream
+        secure = TlsStream(stream, self._to_servers, is_server=False)
+        try:
+            await secure.shake_hands()
+            if secure.speaker is not None and secure.speaker.role == CLIENT:
+                raise TideError(Code.DISCONNECTED, f"{address} is a client, not a server")
+        except PlainError as error:
+            stream.close()
+            raise TideError(
+                Code.DISCONNECTED,
+                f"{error.detail}, though this machine has an identity for it: check the address",
+            ) from None
+        except BaseException:
+            stream.close()
+            raise
+        return secure
+
+    async def listen(self, address: str) -> Listener:
+        listener = await self._inner.listen(address)
+        if not address.startswith("tcp:"):
+            return listener
+        return _TlsListener(listener, self._credentials.context(is_server=True), self._refusal)
+
+
+class _TlsListener:
+    def __init__(self, inner: Listener, context: ssl.SSLContext, refusal: bytes) -> None:
+        self._inner = inner
+        self._context = context
+        self._refusal = refusal
+        self._once = Once(log)
+
+    @property
+    def address(self) -> str:
+        return self._inner.address
+
+    async def accept_forever(self, handle: Callable[[Stream], Awaitable[None]]) -> None:
+        async def secured(stream: Stream) -> None:
+            secure = TlsStream(stream, self._context, is_server=True)
+            try:
+                with trio.fail_after(HELLO_TIMEOUT_MS / 1000):
+                    await secure.shake_hands()
+            except trio.TooSlowError:
+                return  # it says nothing
+            except TideError as error:
+                if isinstance(error, PlainError):
+                    with suppress(TideError):  # it may have gone
+                        stream.send_nowait([self._refusal])
+                host = stream.remote.rpartition(":")[0]
+                self._once.warn(host, "refused: %s", error.detail)
+                return
+            # Who has proved nothing can only ask for an identity, and need not stay for that.
+            is_stranger = secure.speaker is STRANGER
+            with trio.move_on_after(CALL_TIMEOUT_MS / 1000 if is_stranger else math.inf):
+                await handle(secure)
+
+        await self._inner.accept_forever(secured)
+
+    def close(self) -> None:
+        self._inner.close()

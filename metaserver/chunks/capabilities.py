@@ -1,0 +1,110 @@
+"""The keys of capabilities: made by each leader, and told to the chunkservers.
+
+They are changed every hour, and whenever a machine loses access: then all capabilities that were
+given out are void, and clients get new ones with the next layout.
+"""
+
+from collections.abc import Sequence
+
+import trio
+
+from ...fs.access.capabilities import KEY_BYTES, allows, capability
+from ...fs.errors import Code, TideError
+from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
+from ...fs.messages.chunk import Keys, SetKeys
+from ...fs.messages.places import ChunkPlace
+from ...fs.ports.clock import Clock
+from ...fs.ports.randomness import Randomness
+from ..state.machine import State
+from .connections import ChunkserverConnections
+
+CHANGED_EACH_S = 3_600
+LOOK_AGAIN_S = 60
+"""The time of day may be changed: so the end of an access is looked for at least that often."""
+
+
+class Capabilities:
+    """Those of one leader. There are none while everybody may use the cluster."""
+
+    def __init__(
+        self,
+        state: State,
+        connections: ChunkserverConnections,
+        clock: Clock,
+        randomness: Randomness,
+    ) -> None:
+        self._state = state
+        self._connections = connections
+        self._clock = clock
+        self._randomness = randomness
+        self._changed = trio.Event()
+        self.keys: Keys | None = None
+        """For a chunkserver that registers."""
+        if state.authority() is not None:
+            self._make_keys([])
+
+    def give(self, places: Sequence[ChunkPlace], *, write: bool) -> list[bytes]:
+        """One for each place."""
+        if self.keys is None:
+            return []
+        key = self.keys.keys[0]
+        return [capability(key, place.handle, write=write) for place in places]
+
+    def check(self, handle: int, shown: bytes) -> None:
+        """NO_CAPABILITY, unless that is the one to write this chunk."""
+        if self.keys is not None and not allows(shown, self.keys.keys, handle, write=True):
+            raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
+
+    def access_changed(self) -> None:
+        """Some machine may have lost access: nothing that was given out counts any more."""
+        self._make_keys([])
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Change the keys in time, and tell them. For ever."""
+        made_s = trio.current_time()
+        while True:
+            now_s = self._clock.wall_ns() // 10**9
+            with trio.move_on_after(self._pause_s(now_s)):
+                await self._changed.wait()
+            if self._changed.is_set():
+                self._changed = trio.Event()
+            elif self.keys is None:
+                continue
+            elif self._has_ended_since(now_s):
+                self._make_keys([])
+            elif trio.current_time() - made_s >= CHANGED_EACH_S:
+                self._make_keys(self.keys.keys[:1])
+            else:
+                continue
+            made_s = trio.current_time()
+            await self._tell()
+
+    def _make_keys(self, still_valid: Sequence[bytes]) -> None:
+        now_s = self._clock.wall_ns() // 10**9
+        living = [one for one in self._state.accesses() if not 0 < one.until_s <= now_s]
+        self.keys = Keys(
+            [self._randomness.bytes(KEY_BYTES), *still_valid],
+            [server for access in living for _, server in access.servers],
+        )
+
+    def _pause_s(self, now_s: int) -> float:
+        if self.keys is None:
+            return float("inf")
+        ends = [access.until_s - now_s for access in self._state.accesses()]
+        return min([LOOK_AGAIN_S, *(end for end in ends if end > 0)])
+
+    def _has_ended_since(self, before_s: int) -> bool:
+        now_s = self._clock.wall_ns() // 10**9
+        return any(before_s < access.until_s <= now_s for access in self._state.accesses())
+
+    async def _tell(self) -> None:
+        """A chunkserver that does not answer registers again, and gets the keys with that."""
+        assert self.keys is not None
+        request = SetKeys(self.keys)
+        servers = self._connections.servers()
+        outcomes = await self._connections.call_all(servers, request, MEMBER_ANSWER_TIMEOUT_MS)
+        for server, outcome in outcomes.items():
+            peer = self._connections.get(server)
+            if isinstance(outcome, TideError) and peer:
+                peer.close(f"it has not taken the keys of capabilities: {outcome}")

@@ -1,0 +1,74 @@
+"""CheckCopies: which chunks have other replicas than they should. Nothing is changed.
+
+The answer is what the leader knows at this moment. While chunks are written, copied and deleted
+some always are on their way, so whoever asks has to ask again.
+"""
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.check import CheckCopies, CopiesChecked, CopiesFound
+from ..state.keys import NUMBER_MAX
+from ..state.machine import State
+from ..state.records import ChunkRecord
+from .chunk_manager import ChunkManager
+from .handle_sets import HandleSet
+
+CHUNKS_AT_ONCE = 500
+"""Some 5 ms."""
+
+
+def check_copies(state: State, chunks: ChunkManager, request: CheckCopies) -> CopiesChecked:
+    """See the request."""
+    if not chunks.settled:
+        raise TideError(
+            Code.BUSY, "the chunkservers still tell the new leader what they have", delay_ms=500
+        )
+    if request.handles:
+        asked = request.handles[:CHUNKS_AT_ONCE]
+        found = [_look(state, chunks, handle, state.chunk(handle)) for handle in asked]
+        return CopiesChecked(0, len(asked), [one for one in found if one is not None], True)
+    records, last = state.tables.chunks.some(request.after, CHUNKS_AT_ONCE)
+    garbage = _without_file(chunks, request.after + 1, last or NUMBER_MAX, records)
+    some = garbage.lowest(CHUNKS_AT_ONCE)
+    if len(garbage) > len(some):
+        last = some[-1]
+        records = [(handle, chunk) for handle, chunk in records if handle <= last]
+    found = [_look(state, chunks, handle, chunk) for handle, chunk in records]
+    found += [_look(state, chunks, handle, state.chunk(handle)) for handle in some]
+    wrong = [one for one in found if one is not None]
+    return CopiesChecked(last, len(records), wrong, is_over=not last)
+
+
+def _without_file(
+    chunks: ChunkManager, first: int, last: int, records: list[tuple[int, ChunkRecord]]
+) -> HandleSet:
+    """Chunks with these handles that servers have, and that are not in the ``records``."""
+    known = HandleSet(handle for handle, _ in records)
+    found = HandleSet()
+    for server in chunks.servers.up():
+        found.update(server.replicas.handles.between(first, last) - known)
+    return found
+
+
+def _look(
+    state: State, chunks: ChunkManager, handle: int, chunk: ChunkRecord | None
+) -> CopiesFound | None:
+    """None: the chunk has the replicas that it should have."""
+    servers = chunks.servers
+    up = [holder.server for holder in servers.holders(handle) if holder.connected]
+    if chunk is None:
+        if not up or handle in chunks.reservations:
+            return None
+        return CopiesFound(handle, 0, 0, 0, 0, 0, up)
+    wanted = state.copies_in(chunk.volume)
+    if servers.has_all_copies(handle, chunk.version, wanted):
+        return None
+    good = [holder.server for holder in servers.whole(handle, chunk.version)]
+    away = [
+        holder
+        for holder in servers.holders(handle)
+        if not holder.connected and holder.replicas[handle].version >= chunk.version
+    ]
+    useless = [server for server in up if server not in good]
+    if len(good) == wanted and not useless:
+        return None
+    return CopiesFound(handle, chunk.inode, chunk.index, wanted, len(good), len(away), useless)

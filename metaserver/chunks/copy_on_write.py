@@ -1,0 +1,127 @@
+"""Copy-on-write of chunks that a snapshot has (GFS section 3.4).
+
+Before a client may write such a chunk, each server that has it makes a copy on its own disk, under
+a new handle, and the file gets the copy. Old layouts cannot write the chunk any more: see the write
+floor of chunkservers.
+"""
+
+import logging
+
+from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkVersion
+from ...fs.limits import CHUNK_BYTES
+from ...fs.messages.chunk import CloneChunk, Cloned
+from ...fs.messages.places import ServerPlace
+from ..replication.driver import Driver
+from ..state.entries import CopyOnWrite, GrantChunk
+from ..state.machine import State
+from ..state.records import ChunkRecord
+from ..state.tables.chunks import NO_CUT
+from .connections import ChunkserverConnections
+from .handles import HandleAllocator, VersionCounter
+from .locations import Chunkservers, Replica
+from .replicas import COPY_TIMEOUT_MS, name_of
+from .reservations import Reservations
+from .write_grants import Grant, Grants
+
+LEADER = -1
+"""The session of chunks that the leader itself reserves: so they are no garbage."""
+
+log = logging.getLogger(__name__)
+
+
+class WriteCopies:
+    """Those of one leader."""
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        servers: Chunkservers,
+        connections: ChunkserverConnections,
+        reservations: Reservations,
+        handles: HandleAllocator,
+        versions: VersionCounter,
+        grants: Grants,
+    ) -> None:
+        self._state = state
+        self._driver = driver
+        self._servers = servers
+        self._connections = connections
+        self._reservations = reservations
+        self._handles = handles
+        self._versions = versions
+        self._grants = grants
+
+    async def make(self, handle: int) -> Grant:
+        """Give the file a copy of its chunk, which is locked; the grant to write the copy.
+
+        LAYOUT_CHANGED when the file does not have the chunk any more, UNAVAILABLE when too few
+        servers can copy it, NO_SPACE.
+        """
+        chunk = self._state.chunk(handle)
+        if chunk is None:
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
+        version, sources = await self._fence(handle, chunk)
+        copy, copy_version = self._handles.take(), self._versions.next()
+        self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
+        try:
+            length = self._length(handle)
+            request = CloneChunk(copy, copy_version, handle, version, length, self._places(sources))
+            made = await self._clone(request, sources)
+            await self._driver.perform(CopyOnWrite(handle, copy, copy_version, length))
+        finally:
+            self._reservations.drop(copy)
+        for server in made:
+            self._servers.holds(server, copy, Replica(copy_version, clean=True))
+        self._servers.changed.add(copy)
+        log.info("%s is in a snapshot: its file goes on with %s", name_of(handle), name_of(copy))
+        turn = copy % len(made)
+        return self._grants.given(copy, Grant(copy_version, tuple(made[turn:] + made[:turn])))
+
+    async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
+        """Have the good replicas take a new version, so that others are outdated that may have
+        got a late write; the version, and who has it."""
+        version, sources = await self._grants.fence(handle, chunk.version)
+        if chunk.in_doubt:
+            newer = self._versions.next()
+            version, sources = await self._grants.replicas.make_equal(
+                handle, version, newer, sources
+            )
+        self._grants.check_enough(handle, len(sources))
+        await self._driver.perform(GrantChunk(handle, version, NO_CUT))
+        self._servers.changed.add(handle)
+        return version, sources
+
+    def _length(self, handle: int) -> int:
+        """The bytes that the file has in the chunk. Others were truncated, or never committed."""
+        chunk = self._state.chunk(handle)
+        if chunk is None:
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
+        size = self._state.attributes(chunk.inode).size - chunk.index * CHUNK_BYTES
+        return max(0, min(size, CHUNK_BYTES if chunk.cut == NO_CUT else chunk.cut))
+
+    def _places(self, servers: list[int]) -> list[ServerPlace]:
+        found = [self._servers.get(server) for server in servers]
+        return [server.place for server in found if server is not None]
+
+    async def _clone(self, request: CloneChunk, servers: list[int]) -> list[int]:
+        """The servers that have the copy, all with the same bytes."""
+        outcomes = await self._connections.call_all(servers, request, COPY_TIMEOUT_MS)
+        made = {
+            server: outcome.digest
+            for server, outcome in outcomes.items()
+            if isinstance(outcome, Cloned)
+        }
+        errors = [one for one in outcomes.values() if isinstance(one, TideError)]
+        if len({*made.values()}) == 1 and len(made) >= self._grants.minimum(request.source_handle):
+            return sorted(made)
+        await self._grants.replicas.delete(request.handle, request.version, [*made])
+        no_room = [error for error in errors if error.code is Code.NO_SPACE]
+        if no_room:
+            raise no_room[0]
+        raise TideError(
+            Code.UNAVAILABLE,
+            f"{name_of(request.source_handle)} is in a snapshot and cannot be copied: "
+            + ("; ".join(map(str, errors)) or "its replicas differ"),
+        )

@@ -1,0 +1,42 @@
+"""Whether servers have the last copy of anything."""
+
+from collections.abc import Iterable, Iterator
+
+import trio
+
+from ..state.machine import State
+from .locations import Chunkservers
+
+CHUNKS_PER_SLICE = 500
+"""After so many, other tasks get their turn."""
+
+
+async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[int]) -> list[int]:
+    """The inodes of files with chunks that no other server has which is up. A server that has not
+    reported to this leader may have anything."""
+    gone = set(leaving)
+    found: set[int] = set()
+    for count, handle in enumerate(_suspects(state, servers, gone)):
+        chunk = state.chunk(handle)
+        if chunk is not None and all(
+            holder.server in gone for holder in servers.good(handle, chunk.version)
+        ):
+            found.add(chunk.inode)
+        if count % CHUNKS_PER_SLICE == 0:
+            await trio.lowlevel.checkpoint()
+    return sorted(found)
+
+
+def _suspects(state: State, servers: Chunkservers, gone: set[int]) -> Iterator[int]:
+    """The chunks that these servers have, or may have. What is added meanwhile is not on them."""
+    known = [servers.get(number) for number in gone]
+    if all(server is not None and server.reported for server in known):
+        for server in known:
+            assert server is not None
+            yield from server.replicas.handles.copy()
+        return
+    last, is_over = 0, False
+    while not is_over:
+        some, last = state.tables.chunks.some(last, CHUNKS_PER_SLICE)
+        yield from (handle for handle, _ in some)
+        is_over = not last

@@ -1,0 +1,213 @@
+"""Moves copies of chunks to where they should be, a few at a time, and no faster than allowed.
+
+A move copies the chunk, then deletes the copy that is superfluous. So there are never fewer copies
+than before. If it is interrupted, garbage collection deletes the one that is too many. Most of the
+chunk is copied while it may be written.
+
+Which copies to move is decided in ``moves.py``. Chunks that have too few copies come first: nothing
+is moved while ``copying.py`` is at work.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+
+import trio
+
+from ...fs.limits import FETCHED_AHEAD_MIN_BYTES, MIB
+from ...fs.ports.randomness import Randomness
+from ..replication.driver import Driver
+from ..state.machine import State
+from .chunk_manager import ChunkManager
+from .locations import Chunkserver
+from .moves import Move, levels, move_apart, rank_of, uneven_pairs
+from .ranked_chunks import RankedChunks
+from .write_grants import candidate_of
+
+MOVES_AT_ONCE = 4
+LENGTH_MIN = MIB // 4
+"""A shorter chunk counts as so long: what it costs are its syncs."""
+LOOKED_AT = 200
+"""After so many chunks other tasks get their turn, or a search between two servers ends."""
+
+log = logging.getLogger(__name__)
+
+
+class Moving:
+    """The moves of one term."""
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        chunks: ChunkManager,
+        randomness: Randomness,
+        bytes_per_s: int,
+        is_repairing: Callable[[], bool],
+    ) -> None:
+        """``bytes_per_s``: of all moves together; 0: nothing is moved."""
+        self.misplaced = RankedChunks()
+        """By ``moves.rank_of``."""
+        self.levelling: tuple[Chunkserver, Chunkserver] | None = None
+        """The servers between which chunks are being moved because their use differs."""
+        self._state = state
+        self._driver = driver
+        self._chunks = chunks
+        self._randomness = randomness
+        self._bytes_per_s = bytes_per_s
+        self._is_repairing = is_repairing
+        self._moving: dict[int, Move] = {}
+        self._failed: set[int] = set()
+        self._situation: object = None
+        self._work = trio.Event()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether anything is being moved."""
+        return bool(self._moving)
+
+    @property
+    def too_close(self) -> int:
+        """How many chunks have copies in one failure domain, though there are others."""
+        return sum(self.misplaced.count(rank) for rank in range(1, self._domains()))
+
+    def examine(self, handle: int, holders: Sequence[Chunkserver]) -> None:
+        """The chunk has all its copies, here."""
+        rank = rank_of(holders)
+        if rank is None:
+            self.misplaced.discard(handle)
+        else:
+            self.misplaced.put(handle, rank)
+
+    def look_again(self) -> None:
+        """Begin moves that have become possible. Call it now and then."""
+        situation = (
+            [
+                (server.server, server.connected, server.draining, server.domain)
+                for server in self._chunks.servers.all()
+            ],
+            [candidate_of(server).has_room for server in self._chunks.servers.up()],
+        )
+        if situation != self._situation:
+            self._situation = situation
+            self.misplaced.try_all_again()
+        while self._failed:
+            self.misplaced.try_again(self._failed.pop())
+        self._work.set()
+
+    async def run(self) -> None:
+        """For ever."""
+        async with trio.open_nursery() as moves:
+            while self._bytes_per_s:
+                await self._work.wait()
+                self._work = trio.Event()
+                while len(self._moving) < MOVES_AT_ONCE and not self._is_repairing():
+                    move = await self._next_misplaced() or self._next_to_level()
+                    if move is None:
+                        break
+                    self._moving[move.handle] = move
+                    moves.start_soon(self._move, move)
+
+    # --- what to move ------------------------------------------------------------------------
+
+    async def _next_misplaced(self) -> Move | None:
+        """The next chunk with a copy that should be elsewhere, and can be."""
+        tried = 0
+        while handle := self.misplaced.next(range(self._domains())):
+            self.misplaced.tried(handle)
+            holders = self._chunks.servers.holders(handle)
+            if self._is_complete(handle, holders) and rank_of(holders) is not None:
+                staying = [candidate_of(server) for server in self._chunks.servers.staying()]
+                move = move_apart(handle, holders, staying, self._randomness.below)
+                if move is not None:
+                    return move
+            tried += 1
+            if tried % LOOKED_AT == 0:
+                await trio.lowlevel.checkpoint()
+        return None
+
+    def _domains(self) -> int:
+        """How many failure domains can take copies: a chunk in as many of them stays as it is."""
+        servers = self._chunks.servers.staying()
+        known = {server.domain for server in servers if server.domain}
+        return max(1, len(known) + any(not server.domain for server in servers))
+
+    def _next_to_level(self) -> Move | None:
+        """A chunk on a server that is fuller than others."""
+        self.levelling = None
+        for source, target in uneven_pairs(self._chunks.servers.staying()):
+            only_there = source.replicas.handles - target.replicas.handles
+            for handle in only_there.take(LOOKED_AT):
+                holders = self._chunks.servers.holders(handle)
+                length = self._state.length_of_chunk(handle)
+                if self._is_complete(handle, holders) and levels(length, holders, source, target):
+                    self.levelling = source, target
+                    return Move(handle, source.server, target.server)
+        return None
+
+    def _is_complete(self, handle: int, holders: Sequence[Chunkserver]) -> bool:
+        """Whether it has all its copies, and nothing else is being done about it."""
+        chunk = self._state.chunk(handle)
+        return (
+            chunk is not None
+            and handle not in self._moving
+            and len(holders) == self._state.copies_in(chunk.volume)
+            and len(self._chunks.servers.good(handle, chunk.version)) == len(holders)
+        )
+
+    # --- one move ----------------------------------------------------------------------------
+
+    async def _move(self, move: Move) -> None:
+        length = self._state.length_of_chunk(move.handle)
+        share = self._bytes_per_s / MOVES_AT_ONCE
+        earliest_end = trio.current_time() + max(length, LENGTH_MIN) / share
+        self._expect(move, length)
+        try:
+            if not 0 < length < FETCHED_AHEAD_MIN_BYTES:
+                await self._fetch_ahead(move, int(share))
+            async with self._chunks.grants.exclusively(move.handle):
+                is_done = await self._move_exclusively(move)
+            if not is_done:
+                self._failed.add(move.handle)
+            await trio.sleep_until(earliest_end)
+        finally:
+            self._expect(move, -length)
+            del self._moving[move.handle]
+        self._work.set()
+
+    def _expect(self, move: Move, length: int) -> None:
+        for number, sign in ((move.source, -1), (move.target, 1)):
+            server = self._chunks.servers.get(number)
+            assert server is not None, "it had a copy, or was to get one"
+            server.on_way_bytes += sign * length
+
+    async def _fetch_ahead(self, move: Move, bytes_per_s: int) -> None:
+        chunk = self._state.chunk(move.handle)
+        if chunk is not None:
+            good = self._chunks.servers.good(move.handle, chunk.version)
+            sources = [server.server for server in good]
+            replicas = self._chunks.grants.replicas
+            await replicas.fetch_ahead(move.handle, sources, move.target, max(1, bytes_per_s))
+
+    async def _move_exclusively(self, move: Move) -> bool:
+        """Whether the copy was moved, or need not be any more."""
+        handle, source, target = move
+        grants, servers, chunk = (
+            self._chunks.grants,
+            self._chunks.servers,
+            self._state.chunk(handle),
+        )
+        if chunk is None:
+            return True
+        wanted = self._state.copies_in(chunk.volume)
+        version, sources = await grants.fence(handle, chunk.version)
+        there = servers.get(target)
+        if source not in sources or len(sources) < wanted or target in sources or there is None:
+            return False
+        if there.draining or not await grants.replicas.copy(handle, version, sources, [target]):
+            return False
+        if len(servers.good(handle, version)) <= wanted:
+            return False  # another copy was lost meanwhile: this one is needed
+        await self._driver.confirm()
+        await grants.replicas.delete(handle, version, [source])
+        log.info("chunk %016x was moved from chunkserver %016x to %016x", handle, source, target)
+        return True

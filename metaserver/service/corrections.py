@@ -1,0 +1,59 @@
+"""RepairState: the leader puts corrections of the state into the log."""
+
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import Change
+from ..replication.driver import Driver
+from ..sessions.coherence import Coherence
+from ..sessions.counted_marks import NO_SESSION
+
+TOGETHER = 64
+"""So many are in the log together: other requests are to be served as well."""
+
+log = logging.getLogger(__name__)
+
+
+class Corrections:
+    """Those of one leader."""
+
+    def __init__(self, driver: Driver, coherence: Coherence) -> None:
+        self._driver = driver
+        self._coherence = coherence
+
+    async def make(self, changes: Sequence[Change[Any]]) -> int:
+        """How many were made. What has changed since the check is left alone. NOT_SUPPORTED while a
+        metaserver runs an earlier release."""
+        made, refused = 0, []
+        for start in range(0, len(changes), TOGETHER):
+            outcomes: list[TideError | None] = []
+            async with trio.open_nursery() as nursery:
+                for change in changes[start : start + TOGETHER]:
+                    nursery.start_soon(self._make, change, outcomes)
+            made += outcomes.count(None)
+            refused += [error for error in outcomes if error is not None]
+        for error in refused:
+            if error.code in (Code.NOT_SUPPORTED, Code.NOT_LEADER, Code.NO_SPACE):
+                raise error
+            log.info("a correction of the state was not made: %s", error)
+        log.warning("%d corrections of the state were made", made)
+        return made
+
+    async def _make(self, change: Change[Any], outcomes: list[TideError | None]) -> None:
+        """Who has cached what is corrected gives it back first."""
+        pending = self._coherence.begin(NO_SESSION, change)
+        try:
+            await self._coherence.wait_free(pending)
+            self._driver.state.precheck(change)  # earlier releases do not know it
+            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
+            await self._driver.perform(change)
+        except TideError as error:
+            outcomes.append(error)
+        else:
+            outcomes.append(None)
+        finally:
+            self._coherence.end(pending)

@@ -1,0 +1,67 @@
+"""Whether chunkservers can be emptied, and how far that is."""
+
+from collections.abc import Collection, Iterator
+
+from ...fs.ids import ServerId, server_name
+from ...fs.process.quantities import format_size
+from ..chunks.locations import Chunkserver
+from ..chunks.write_grants import candidate_of
+from .leader import Leader
+
+SAMPLE = 200
+"""Of so many chunks the lengths are looked up, to know about how much a server has."""
+
+
+def obstacle(leader: Leader, leaving: Collection[int]) -> str:
+    """Why these, and those that are being emptied already, cannot be emptied; empty: they can."""
+    servers, state = leader.chunks.servers, leader.state
+    going = [one for one in servers.all() if one.draining or one.server in leaving]
+    if not leaving and not any(one.replicas for one in going):
+        return ""
+    staying = [one for one in servers.staying() if one not in going]
+    wanted = max(state.copies_in(volume.root) for volume in state.volumes())
+    if not leader.config.move_rate:
+        return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
+    if len(staying) < wanted:
+        return (
+            f"{len(staying)} chunkservers that are up would be left for {wanted} copies; add others"
+            " first, with `tidefs chunkserver add`"
+        )
+    needed_bytes = sum(_stored_bytes(leader, one) for one in going)
+    candidates = [candidate_of(one) for one in staying]
+    free_bytes = sum(one.free_bytes for one in candidates if one.has_room)
+    if needed_bytes > free_bytes:
+        return (
+            f"{format_size(needed_bytes)} must be moved, and the others have"
+            f" {format_size(free_bytes)} free; add others first, with `tidefs chunkserver add`"
+        )
+    return ""
+
+
+def _stored_bytes(leader: Leader, server: Chunkserver) -> int:
+    lengths = [
+        leader.state.length_of_chunk(handle)
+        for handle, _ in zip(server.replicas.handles, range(SAMPLE), strict=False)
+    ]
+    return sum(lengths) * len(server.replicas) // max(1, len(lengths))
+
+
+def notes(leader: Leader) -> Iterator[str]:
+    """What is being moved, and why."""
+    moving = leader.maintenance.moving
+    for server in leader.chunks.servers.all():
+        if server.draining and server.connected:
+            left = f"being emptied: {len(server.replicas):,} chunks are left"
+            is_empty = not (server.replicas or server.is_listing)
+            yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
+    if count := moving.too_close:
+        label = leader.config.domain_label
+        yield f"{count:,} chunks have copies with the same {label}: they are being moved apart"
+    if moving.levelling is not None:
+        full, empty = moving.levelling
+        yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more room"
+
+
+def _name(server: Chunkserver) -> str:
+    host = f" on {server.place.host}" if server.place.host else ""
+    return f"chunkserver {server_name(ServerId(server.server))}{host}"

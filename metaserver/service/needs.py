@@ -1,0 +1,155 @@
+"""What each request needs: inodes, and permissions for them. Pure.
+
+It is for machines whose access is limited. They cannot ask what is not named here.
+"""
+
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from ...fs.acl import NAMES as ACLS
+from ...fs.messages import locks, meta, modlog, promises, raft, volumes
+from ...fs.messages.base import Request
+
+
+class Need(Enum):
+    """A permission for an inode."""
+
+    KNOW = auto()
+    """None. The inode only has to be where the machine may look."""
+    READ = auto()
+    SEARCH = auto()
+    WRITE = auto()
+    """For a directory: to add names."""
+    OWN = auto()
+
+
+class Needed(NamedTuple):
+    """An inode, what is needed of it, and the name that is removed there, if any."""
+
+    inode: int
+    need: Need
+    removed: bytes = b""
+
+
+Needs = Iterable[Needed]
+
+
+def _of_inode(need: Need) -> Callable[[Any], Needs]:
+    return lambda request: [Needed(request.inode, need)]
+
+
+def _of_inodes(need: Need) -> Callable[[Any], Needs]:
+    return lambda request: [Needed(inode, need) for inode in request.inodes]
+
+
+def _of_parent(need: Need) -> Callable[[Any], Needs]:
+    return lambda request: [Needed(request.parent, need)]
+
+
+def _nothing(request: Request[Any]) -> Needs:
+    return ()
+
+
+def _removal(request: meta.Unlink | meta.RemoveDirectory) -> Needs:
+    return [Needed(request.parent, Need.WRITE, request.name)]
+
+
+def _rename(request: meta.Rename) -> Needs:
+    return [
+        Needed(request.parent, Need.WRITE, request.name),
+        Needed(request.new_parent, Need.WRITE, request.new_name),
+    ]
+
+
+def _link(request: meta.Link) -> Needs:
+    """As the kernel does with fs.protected_hardlinks (proc(5))."""
+    return [Needed(request.inode, Need.OWN), Needed(request.parent, Need.WRITE)]
+
+
+def _set_attributes(request: meta.SetAttributes) -> Needs:
+    is_own = (request.mode, request.uid, request.gid, request.atime_ns, request.mtime_ns)
+    if any(value is not None for value in is_own):
+        yield Needed(request.inode, Need.OWN)
+    if request.size is not None or request.atime_now or request.mtime_now:
+        yield Needed(request.inode, Need.WRITE)
+    yield Needed(request.inode, Need.KNOW)
+
+
+def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
+    is_plain = request.name.startswith(b"user.")
+    return [Needed(request.inode, Need.WRITE if is_plain else Need.OWN)]
+
+
+def _get_xattr(request: meta.GetXattr) -> Needs:
+    return [Needed(request.inode, Need.KNOW if request.name in ACLS else Need.READ)]
+
+
+def _get_layout(request: meta.GetLayout) -> Needs:
+    return [Needed(request.inode, Need.WRITE if request.write else Need.READ)]
+
+
+def _publish(request: meta.Publish) -> Needs:
+    return [Needed(request.inode, Need.WRITE), Needed(request.source, Need.OWN)]
+
+
+def _readings(request: meta.NoteReadings) -> Needs:
+    return [Needed(reading.inode, Need.READ) for reading in request.readings]
+
+
+def _resume(request: meta.ResumeSession) -> Needs:
+    for inode in (*request.open_inodes, *(inode for inode, _, _ in request.reserved)):
+        yield Needed(inode, Need.KNOW)
+    for inode in request.claims:
+        yield Needed(inode, Need.WRITE)
+
+
+NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
+    meta.Lookup: _of_parent(Need.SEARCH),
+    meta.GetAttributes: _of_inode(Need.KNOW),
+    meta.ReadLink: _of_inode(Need.KNOW),
+    meta.ReadDirectory: _of_inode(Need.READ),
+    meta.ListXattrs: _of_inode(Need.KNOW),
+    meta.GetXattr: _get_xattr,
+    meta.GetSpace: _nothing,
+    meta.Open: _of_inode(Need.READ),
+    meta.GetContent: _of_inode(Need.READ),
+    meta.GetExtents: _of_inode(Need.READ),
+    meta.GetLayout: _get_layout,
+    meta.Release: _nothing,
+    meta.ReportFailure: _nothing,  # it shows a capability
+    meta.GetStatus: _nothing,
+    meta.Compound: _nothing,  # each step has its own, as each change of a Reintegrate
+    meta.OpenSession: _nothing,
+    meta.ResumeSession: _resume,
+    meta.KeepAlive: _nothing,
+    meta.CloseSession: _nothing,
+    meta.Create: _of_parent(Need.WRITE),
+    meta.MakeDirectory: _of_parent(Need.WRITE),
+    meta.MakeSymlink: _of_parent(Need.WRITE),
+    meta.CreateUnnamed: _of_parent(Need.WRITE),
+    meta.Link: _link,
+    meta.Unlink: _removal,
+    meta.RemoveDirectory: _removal,
+    meta.Rename: _rename,
+    meta.SetAttributes: _set_attributes,
+    meta.SetXattr: _set_xattr,
+    meta.RemoveXattr: _set_xattr,
+    meta.Commit: _of_inode(Need.WRITE),
+    meta.Punch: _of_inode(Need.WRITE),
+    meta.Publish: _publish,
+    meta.NoteReadings: _readings,
+    modlog.BeginLog: _nothing,
+    modlog.Reintegrate: lambda request: [Needed(one, Need.WRITE) for one in request.overwritten],
+    locks.SetLock: _of_inode(Need.READ),
+    locks.Unlock: _of_inode(Need.KNOW),
+    locks.Withdraw: _of_inode(Need.KNOW),
+    locks.TestLock: _of_inode(Need.KNOW),
+    locks.GetSessionLocks: _nothing,
+    promises.Claim: _of_inode(Need.WRITE),
+    promises.ClaimFree: _of_inodes(Need.WRITE),
+    promises.Confirm: _of_inodes(Need.KNOW),
+    promises.GetContents: _of_inodes(Need.READ),
+    volumes.ListVolumes: _nothing,
+    raft.GetMember: _nothing,
+}

@@ -1,0 +1,99 @@
+"""Makes snapshots: one consistent cut of all files.
+
+A client may have changes that it has not sent, under exclusive promises. So all of these are
+recalled first, and none is given meanwhile. Then the chunkservers are told to take no more writes
+at the versions that clients have, and no new ones are granted until the snapshot is in the log.
+From then on a write to one of its chunks needs a copy.
+"""
+
+from __future__ import annotations
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SESSION_LEASE_MS
+from ...fs.messages.chunk import SetWriteFloor
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.snapshots import CreateSnapshot, Snapshot
+from ..chunks.chunk_manager import ChunkManager
+from ..replication.driver import Driver
+from ..replication.pause_aware_clock import PauseAwareClock
+from ..sessions.coherence import Coherence, PendingChange
+from ..sessions.counted_marks import NO_SESSION
+from ..state.machine import State
+
+
+class SnapshotMaker:
+    """That of one leader."""
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        clock: PauseAwareClock,
+        coherence: Coherence,
+        chunks: ChunkManager,
+    ) -> None:
+        self._state = state
+        self._driver = driver
+        self._clock = clock
+        self._began_ns = clock.now_ns()
+        self._coherence = coherence
+        self._chunks = chunks
+
+    async def create(self, request: CreateSnapshot) -> Snapshot:
+        """See the request."""
+        self._state.precheck(request)
+        await self._chunks.wait_settled()
+        pending = self._coherence.begin(NO_SESSION, request)
+        try:
+            with self._coherence.no_new_claims():
+                while True:
+                    await self._coherence.wait_free(pending)
+                    await trio.sleep(self._unreachable_for_s())
+                    made = await self._cut(request, pending)
+                    if made is not None:
+                        return made
+        finally:
+            self._coherence.end(pending)
+
+    async def _cut(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
+        """None when it must be tried again: somebody has got an exclusive promise meanwhile, or a
+        chunkserver is down."""
+        with self._chunks.grants.paused() as floor:
+            await self._set_floor(floor)
+            if self._unreachable_for_s() or not self._coherence.is_free(pending):
+                return None
+            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
+            made = await self._driver.perform(replace(request, floor=floor))
+        assert isinstance(made, Snapshot)
+        return made
+
+    def _unreachable_for_s(self) -> float:
+        """How long a chunkserver that does not hear from the leader may still take writes."""
+        up = self._chunks.connections.servers()
+        known = [one.server for one in self._state.servers() if one.role == CHUNKSERVER]
+        return max((self._left_s(server) for server in known if server not in up), default=0)
+
+    def _left_s(self, server: int) -> float:
+        found = self._chunks.servers.get(server)
+        since_ns = self._began_ns if found is None else found.down_since_ns
+        return max(0, SESSION_LEASE_MS / 1000 - (self._clock.now_ns() - since_ns) / 10**9)
+
+    async def _set_floor(self, floor: int) -> None:
+        servers = self._chunks.connections.servers()
+        request = SetWriteFloor(floor)
+        outcomes = await self._chunks.connections.call_all(
+            servers, request, MEMBER_ANSWER_TIMEOUT_MS
+        )
+        for server, outcome in outcomes.items():
+            if isinstance(outcome, TideError):
+                if outcome.code is Code.UNKNOWN_METHOD:
+                    raise TideError(
+                        Code.NOT_SUPPORTED,
+                        f"chunkserver {server:016x} runs an earlier release: upgrade it first",
+                    )
+                raise TideError(
+                    Code.UNAVAILABLE, f"chunkserver {server:016x} does not answer: {outcome}"
+                )

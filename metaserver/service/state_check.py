@@ -1,0 +1,113 @@
+"""CheckState: one member checks its whole state, beside its work, for a command that asks how far
+it is."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.check import CheckState, StateChecked, StateFinding
+from ...fs.messages.meta import Change
+from ..replication.driver import Driver
+from ..state.check.finding import Finding
+from ..state.check.invariants import findings
+from ..state.check.repair import next_repairs
+from ..state.tables.catalog import Tables
+from ..storage.examined import Examined
+
+REPLY_WITHIN_S = 1.0
+ABANDONED_S = 30.0
+"""Nobody has asked for so long: the check ends."""
+FINDINGS_MAX = 10_000
+"""With more of them it ends. Most follow from others, and are gone when these are repaired."""
+FINDINGS_PER_REPLY = 500
+REPAIRABLE = "`tidefs fsck --repair` corrects it"
+
+
+class _Run:
+    """One check."""
+
+    def __init__(self, number: int, term: int) -> None:
+        self.number = number
+        self.term = term
+        """That of the member when it began."""
+        self.found: list[Finding] = []
+        self.read: Examined | None = None
+        self.is_complete = False
+        self.failure: TideError | None = None
+        self.over = trio.Event()
+        self.scope = trio.CancelScope()
+
+    def look(self, read: Examined) -> None:
+        """In a thread."""
+        self.read = read
+        for finding in findings(Tables(read)):
+            self.found.append(finding)
+            if len(self.found) == FINDINGS_MAX:
+                return
+        self.is_complete = True
+
+
+class StateChecks:
+    """One check at a time; the last one is remembered."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._run = _Run(0, 0)
+        self._run.over.set()
+        self._ordered = trio.Event()
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            await self._ordered.wait()
+            self._ordered = trio.Event()
+            run = self._run
+            with run.scope:
+                try:
+                    await self._driver.confirm()  # it has all that is known to others
+                    self._driver.commit()
+                    await self._driver.store.examine(run.look)
+                except TideError as error:
+                    run.failure = error
+            run.over.set()
+
+    async def answer(self, request: CheckState) -> StateChecked:
+        """See the request."""
+        if request.run != self._run.number:
+            if not self._run.over.is_set():
+                raise TideError(Code.BUSY, "this member checks its state for somebody else")
+            self._run = _Run(request.run, self._driver.term)
+            self._ordered.set()
+        run = self._run
+        run.scope.deadline = trio.current_time() + ABANDONED_S
+        with trio.move_on_after(REPLY_WITHIN_S):
+            await run.over.wait()
+        if run.failure is not None:
+            raise run.failure
+        is_over = run.over.is_set()
+        some = run.found[request.known : request.known + FINDINGS_PER_REPLY]
+        return StateChecked(
+            run.read.rows if run.read else 0,
+            run.read.total if run.read else 0,
+            [_told(finding) for finding in some],
+            is_over and request.known + len(some) == len(run.found),
+            run.is_complete,
+        )
+
+    def repairs(self, run: int) -> Sequence[Change[Any]]:
+        """The corrections that follow from a check, once. They hold for the term in which it was
+        made: another leader may have made some since."""
+        if run != self._run.number or self._run.term != self._driver.term:
+            raise TideError(Code.INVALID, "check the state of this leader again first")
+        repairs = next_repairs(self._run.found)
+        self._run = _Run(0, 0)
+        self._run.over.set()
+        return repairs
+
+
+def _told(finding: Finding) -> StateFinding:
+    is_repairable = bool(finding.repair)
+    remedy = REPAIRABLE if is_repairable else finding.remedy
+    return StateFinding(finding.thing, finding.reason, remedy, is_repairable)

@@ -1,0 +1,102 @@
+"""The check of chunks: in the map of a file, and their own records."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ....fs.codec import pack, unpack
+from ....fs.limits import CHUNK_BYTES
+from .. import keys
+from ..entries import RecordChange
+from ..records import ChunkRecord
+from ..tables.catalog import Tables
+from ..tables.chunk_map import END
+from ..tables.chunks import NO_CUT
+from ..tables.inodes import Inode
+from .finding import Finding, found, unchanged
+from .usage import Usage
+
+
+class MappedChunk:
+    """One record of the chunk map."""
+
+    def __init__(self, tables: Tables, key: bytes, packed: bytes) -> None:
+        self.record = unchanged(key, packed)
+        self.inode, self.handle = keys.first_number(key), unpack(packed)
+        self._place = keys.last_number(key)
+        self.index = self._place % END
+        chunk_map = tables.chunks.map
+        self.is_in_file = self._place == self.index
+        self.is_detached = False
+        if chunk_map.has_generations(self.inode):
+            self.is_in_file = chunk_map.key_of(self.inode, self.index) == key
+            parts = chunk_map.all_detached(self.inode)
+            self.is_detached = any(self._place in part.places for part in parts)
+
+    def check(self, tables: Tables, file: Inode) -> Iterator[Finding]:
+        """Whether it is where its own record says."""
+        name = f"chunk {self.handle}"
+        if self.is_in_file == self.is_detached:
+            state = "part of the file, and to be deleted" if self.is_in_file else "cut off"
+            yield found(f"{name}, {self.index} of inode {self.inode}", f"it is {state}")
+        if not self.is_in_file:
+            return
+        key = keys.numbered(keys.CHUNK, self.handle)
+        packed = tables.kv.get(key)
+        if packed is None:
+            # Its version is not known. Of a chunk in doubt, copies that differ are made equal to
+            # the largest number that agree.
+            new = ChunkRecord(file.number, self.index, 1, NO_CUT, 0, file.volume, in_doubt=True)
+            reason = f"it is {self.index} of inode {self.inode}, and its record is gone"
+            yield found(name, reason, self.record, RecordChange(key, None, pack(new)))
+            return
+        chunk = ChunkRecord(*unpack(packed))
+        right = replace(chunk, inode=file.number, index=self.index, volume=file.volume)
+        if self.belongs_elsewhere(tables):
+            row = RecordChange(self.record.key, self.record.before, None)
+            what = f"{self.index} of inode {self.inode}"
+            yield found(what, f"{name} is part of inode {chunk.inode}", unchanged(key, packed), row)
+        elif chunk != right:
+            yield found(
+                name,
+                f"it says that it is {chunk.index} of inode {chunk.inode} in volume {chunk.volume},"
+                f" and is {self.index} of inode {file.number} in volume {file.volume}",
+                *(self.record, RecordChange(key, packed, pack(right))),
+            )
+
+    def belongs_elsewhere(self, tables: Tables) -> bool:
+        """Whether its own record names another place, where it is as well."""
+        packed = tables.kv.get(keys.numbered(keys.CHUNK, self.handle))
+        chunk = None if packed is None else ChunkRecord(*unpack(packed))
+        return (
+            chunk is not None
+            and (chunk.inode, chunk.index) != (self.inode, self.index)
+            and tables.chunks.handle_at(chunk.inode, chunk.index) == self.handle
+        )
+
+
+def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
+    """The records of all chunks."""
+    chunks = tables.chunks
+    for handle, chunk in chunks.all():
+        usage.handle_max = handle
+        what, place = f"chunk {handle}", f"{chunk.index} of inode {chunk.inode}"
+        record_key = keys.numbered(keys.CHUNK, handle)
+        packed = tables.kv.get(record_key)
+        if not chunks.is_in_file(handle, chunk) and not tables.history.is_pinned(handle):
+            file = tables.inodes.get(chunk.inode)
+            changes = []
+            if file is not None and not chunks.handle_at(chunk.inode, chunk.index):
+                key = chunks.map.key_of(chunk.inode, chunk.index)
+                changes = [unchanged(record_key, packed), RecordChange(key, None, pack(handle))]
+            yield found(what, f"it is not mapped at {place}", *changes)
+        cut = chunk.cut if 0 < chunk.cut < CHUNK_BYTES else NO_CUT
+        cut_version = max(0, min(chunk.cut_version, chunk.version))
+        if (chunk.cut, chunk.cut_version) != (cut, cut_version) or chunk.version < 1:
+            reason = f"it has version {chunk.version}, and cut {chunk.cut} at {chunk.cut_version}"
+            right = replace(chunk, cut=cut, cut_version=cut_version, version=max(1, chunk.version))
+            yield found(what, reason, RecordChange(record_key, packed, pack(right)))
+    for inode in chunks.map.all_with_generations():
+        is_gone = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
+        if is_gone and next(chunks.map.all_detached(inode), None) is None:
+            yield found(f"inode {inode}", "it is gone, and what is cut off is remembered")

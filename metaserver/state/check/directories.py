@@ -1,0 +1,94 @@
+"""The check of a directory: its names, its listing, and what they lead to."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Kind
+from ....fs.codec import pack, unpack
+from .. import keys
+from ..entries import RecordChange
+from ..tables.catalog import Tables
+from ..tables.dentries import Dentry, printable
+from ..tables.inodes import Inode, decoded
+from .finding import Finding, found, unchanged
+from .restore import restored
+
+
+class Name:
+    """A name in a directory, and the inode that it leads to."""
+
+    def __init__(self, tables: Tables, key: bytes, packed: bytes) -> None:
+        self._kv = tables.kv
+        self._tables = tables
+        self._record = unchanged(key, packed)
+        self._directory, self._name = keys.first_number(key), keys.name_in(key)
+        self.dentry = Dentry(*unpack(packed))
+        self._line_key = keys.paired(keys.LISTING, self._directory, self.dentry.cookie)
+        self.has_line = self._kv.get(self._line_key) == pack((self.dentry.inode, self._name))
+        self._inode_key = keys.numbered(keys.INODE, self.dentry.inode)
+        self._packed = self._kv.get(self._inode_key)
+        self._inode = None if self._packed is None else decoded(self._packed)
+
+    @property
+    def is_directory(self) -> bool:
+        """Whether it leads to one."""
+        return (self._inode.kind if self._inode else self.dentry.kind) == Kind.DIRECTORY
+
+    def check(self, directory: Inode) -> Iterator[Finding]:
+        """Every finding."""
+        what = f"name {printable(self._name)} in directory {self._directory}"
+        yield from self._check_line(what)
+        inode, dentry = self._inode, self.dentry
+        if inode is None:
+            kind = Kind.DIRECTORY if dentry.kind == Kind.DIRECTORY else Kind.FILE
+            change = restored(self._tables, dentry.inode, kind, directory)
+            yield found(what, f"inode {dentry.inode} is gone", self._record, change)
+            return
+        if inode.kind != dentry.kind:
+            right = pack(dentry._replace(kind=int(inode.kind)))
+            change = RecordChange(self._record.key, self._record.before, right)
+            yield found(what, f"it says kind {dentry.kind} for a {inode.kind.name}", change)
+        yield from self._check_place(inode, directory)
+
+    def _check_line(self, what: str) -> Iterator[Finding]:
+        if not self.has_line:
+            line = self._kv.get(self._line_key)
+            change = RecordChange(self._line_key, line, pack((self.dentry.inode, self._name)))
+            yield found(what, "it is missing in the listing", self._record, change)
+
+    def _check_place(self, inode: Inode, directory: Inode) -> Iterator[Finding]:
+        """A directory knows its parent, and names stay within a volume."""
+        right = replace(inode)
+        if inode.kind is Kind.DIRECTORY:
+            right.parent = directory.number
+        if not inode.is_mount_point:
+            right.volume = directory.volume
+        if right != inode:
+            right.change += 1
+            yield found(
+                f"inode {inode.number}",
+                f"it has parent {inode.parent} and volume {inode.volume}, and a name in directory"
+                f" {directory.number} of volume {directory.volume}",
+                *(self._record, RecordChange(self._inode_key, self._packed, pack(right))),
+            )
+
+
+def stray_lines(tables: Tables, directory: int) -> Iterator[Finding]:
+    """Lines of a listing without a name. They give it back, unless that leads elsewhere by now."""
+    for key, packed in tables.kv.scan(keys.numbered(keys.LISTING, directory)):
+        inode, name = unpack(packed)
+        cookie = keys.last_number(key)
+        name_key = keys.named(keys.DENTRY, directory, name)
+        there = tables.kv.get(name_key)
+        if there is not None and Dentry(*unpack(there)).cookie == cookie:
+            continue
+        if there is None:
+            child = tables.kv.get(keys.numbered(keys.INODE, inode))
+            kind = Kind.FILE if child is None else decoded(child).kind
+            right = pack(Dentry(inode, int(kind), cookie))
+            changes = unchanged(key, packed), RecordChange(name_key, None, right)
+        else:
+            changes = unchanged(name_key, there), RecordChange(key, packed, None)
+        what = f"listing of directory {directory}"
+        yield found(what, f"{printable(name)} has no such name", *changes)

@@ -1,0 +1,93 @@
+"""Links and names, counted one by one where their sums differ (``tally.py``)."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Kind
+from ....fs.codec import pack, unpack
+from ....fs.ids import ROOT
+from .. import keys
+from ..entries import CorrectRecords, Reconnect, RecordChange
+from ..records import VolumeRecord
+from ..tables.catalog import Tables
+from ..tables.dentries import Dentry, printable
+from ..tables.inodes import Inode, decoded
+from .finding import Finding, found
+from .tally import Tally
+
+
+def check_links(tables: Tables, names: Tally) -> Iterator[Finding]:
+    """Every finding. Nothing is read if the sums are equal."""
+    ranges = names.compare()
+    count: Counter[int] = Counter()
+    if ranges:
+        count.update(dentry.inode for _, _, dentry in tables.names.all() if dentry.inode in names)
+    for numbers in ranges:
+        before = keys.numbered(keys.INODE, max(0, numbers.start - 1))
+        for _, packed in tables.kv.scan(keys.INODE, before):
+            inode = decoded(packed)
+            if inode.number >= numbers.stop:
+                break
+            yield from _check(tables, inode, packed, count[inode.number])
+            if inode.kind is Kind.DIRECTORY and count[inode.number] > 1:
+                yield from _other_names(tables, inode)
+
+
+def _check(tables: Tables, inode: Inode, packed: bytes, names: int) -> Iterator[Finding]:
+    """Compare the names of an inode with its links and with the list of orphans."""
+    what, orphan_key = f"inode {inode.number}", keys.numbered(keys.ORPHAN, inode.number)
+    orphan = tables.kv.get(orphan_key)
+    is_living = names > 0 or _is_top(tables, inode)
+    if not is_living and orphan is None:
+        repair = Reconnect(inode.number, packed, 0, b"")
+        yield Finding(what, f"it has {inode.links} links, and no name", (repair,))
+        return
+    right = replace(inode, links=names)
+    if inode.kind is Kind.DIRECTORY:
+        right.links = 2 + _subdirectories(tables, inode.number) if is_living else 0
+    changes = []
+    if right != inode:
+        right.change += 1
+        changes.append(RecordChange(keys.numbered(keys.INODE, inode.number), packed, pack(right)))
+    if is_living and orphan is not None:
+        changes.append(RecordChange(orphan_key, orphan, None))
+    if changes:
+        state = "no orphan" if orphan is None else "an orphan"
+        reason = f"it has {inode.links} links and {names} names, and is {state}"
+        yield Finding(what, reason, (CorrectRecords(changes),))
+
+
+def _is_top(tables: Tables, inode: Inode) -> bool:
+    """Whether it is the root of a volume that exists, and needs no name."""
+    if inode.number == ROOT:
+        return True
+    if inode.number != inode.volume or inode.mounted_in:
+        return False
+    packed = tables.kv.get(keys.numbered(keys.VOLUME, inode.number))
+    orphan = tables.kv.get(keys.numbered(keys.ORPHAN, inode.number))
+    return packed is not None and not (VolumeRecord(*unpack(packed)).removed and orphan is not None)
+
+
+def _subdirectories(tables: Tables, number: int) -> int:
+    below = tables.kv.scan(keys.numbered(keys.DENTRY, number))
+    return sum(Dentry(*unpack(packed)).kind == Kind.DIRECTORY for _, packed in below)
+
+
+def _other_names(tables: Tables, directory: Inode) -> Iterator[Finding]:
+    """A directory has one name, in its parent. If that is there, the others are removed."""
+    places = [
+        (number, name, dentry)
+        for number, name, dentry in tables.names.all()
+        if dentry.inode == directory.number
+    ]
+    own = next((place for place in places if place[0] == directory.parent), None)
+    for place in places if own is not None else ():
+        if place is not own:
+            number, name, dentry = place
+            key = keys.named(keys.DENTRY, number, name)
+            line_key = keys.paired(keys.LISTING, number, dentry.cookie)
+            changes = [RecordChange(one, tables.kv.get(one), None) for one in (key, line_key)]
+            what = f"name {printable(name)} in directory {number}"
+            yield found(what, f"directory {directory.number} has another name", *changes)

@@ -1,0 +1,133 @@
+"""Which machines may use the cluster: SecureCluster, AddAccess, RemoveAccess, UseToken."""
+
+from msgspec.structs import replace
+
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.messages.access import Access, AddAccess, RemoveAccess
+from ....fs.messages.base import Done, Message
+from ....fs.messages.hello import METASERVER
+from ....fs.replicated_limits import ACCESS_NAME_MAX, ACCESSES_MAX
+from ..effects import AccessChanged, Context
+from ..entries import SecureCluster, UseToken
+from ..tables.catalog import Tables
+from ..versions import ACCESS
+from .registry import Perform, operation
+
+NUMBER_END = 1 << 63
+
+
+@operation(SecureCluster)
+def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> Perform:
+    """See the request."""
+    _check_version(tables)
+
+    def perform(context: Context) -> Message:
+        if tables.accesses.authority() is None:
+            tables.accesses.put_authority(request.certificate, request.key)
+            context.effects.append(AccessChanged())
+        return Done()
+
+    return perform
+
+
+@operation(AddAccess)
+def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
+    """See the request."""
+    check_secured(tables)
+    access = request.access
+    _check_name(access.name)
+    if not 0 < access.number < NUMBER_END:
+        raise TideError(Code.INVALID, f"access number {access.number}")
+    if tables.accesses.get(access.number) is not None:
+        raise TideError(Code.EXISTS, f"access number {access.number:016x}")
+    before = tables.accesses.named(access.name)
+    _check_no_member(tables, before)
+    if before is None and sum(1 for _ in tables.accesses.all()) >= ACCESSES_MAX:
+        raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the most")
+
+    def perform(context: Context) -> Message:
+        if before is not None:
+            tables.accesses.remove(before)
+        tables.accesses.put(access)
+        context.effects.append(AccessChanged())
+        return Done()
+
+    return perform
+
+
+@operation(RemoveAccess)
+def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Perform:
+    """See the request."""
+    check_secured(tables)
+    found = tables.accesses.named(request.name)
+    if found is None:
+        raise TideError(Code.NO_ENTRY, f"no machine {request.name!r} has access")
+    _check_no_member(tables, found)
+
+    def perform(context: Context) -> Message:
+        tables.accesses.remove(found)
+        context.effects.append(AccessChanged())
+        return Done()
+
+    return perform
+
+
+@operation(UseToken)
+def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
+    """See the request."""
+    check_secured(tables)
+    waiting = (one for one in tables.accesses.all() if one.token and one.token == request.token)
+    found = next(waiting, None)
+    if found is None:
+        raise TideError(
+            Code.ACCESS_DENIED,
+            "this token was used already, or taken back: `tidefs access add` gives a new one",
+        )
+    admitted = replace(found, token=b"")
+
+    def perform(context: Context) -> Message:
+        tables.accesses.put(admitted)
+        return admitted
+
+    return perform
+
+
+def _check_version(tables: Tables) -> None:
+    """The leader asks first, so no such entry is in the log before."""
+    if tables.totals.version < ACCESS:
+        raise TideError(  # nobody tries again after this code: an upgrade may take days
+            Code.NOT_SUPPORTED,
+            "not all metaservers run the new release yet: upgrade the others first",
+        )
+
+
+def check_secured(tables: Tables) -> None:
+    """TideError: the state does not say who may use the cluster."""
+    _check_version(tables)
+    if tables.accesses.authority() is None:
+        raise TideError(Code.UNAVAILABLE, "everybody may use this cluster so far")
+
+
+def _check_no_member(tables: Tables, access: Access | None) -> None:
+    """A member of the group has all names and small files, whatever its access says."""
+    group = tables.servers.group()
+    if access is None or group is None:
+        return
+    for role, server in access.servers:
+        if role == METASERVER and server in [*group.voters, *group.learners]:
+            raise TideError(
+                Code.IN_USE,
+                f"metaserver {server:016x} on {access.name} is a member of the group: remove it"
+                " first, with `tidefs cluster remove` or `replace`",
+            )
+
+
+def _check_name(name: str) -> None:
+    plain = name[:1] + name[1:].replace(".", "a").replace("_", "a").replace("-", "a")
+    if len(name) > ACCESS_NAME_MAX or not (plain.isascii() and plain.isalnum()):
+        raise TideError(
+            Code.INVALID,
+            f"{name!r} cannot be the name of a machine: it has 1 to {ACCESS_NAME_MAX} letters,"
+            " digits and . _ -, and begins with a letter or digit",
+        )

@@ -1,0 +1,140 @@
+"""Corrections of what the check of the state found."""
+
+from ....fs.attributes import Kind
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Done, Message
+from .. import keys
+from ..effects import Context
+from ..entries import CorrectCounts, CorrectRecords, RaiseNumbers, Reconnect
+from ..tables.catalog import Tables
+from ..tables.dentries import FIRST_COOKIE, printable
+from ..tables.inodes import Inode
+from ..versions import CORRECTIONS
+from .registry import Perform, operation
+
+LOST_FOUND = b"lost+found"
+_CORRECTED = frozenset(
+    key[0]
+    for key in (
+        *(keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, keys.ORPHAN),
+        *(keys.MAP, keys.SPANS, keys.DROPPED, keys.CHUNK, keys.VOLUME),
+    )
+)
+"""The tables of files and volumes. Of the others something may also be in memory."""
+
+
+@operation(CorrectRecords)
+def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
+    """See the request."""
+    _check_version(tables)
+    for change in request.changes:
+        if not change.key or change.key[0] not in _CORRECTED:
+            raise TideError(Code.INVALID, f"record {change.key!r} cannot be corrected")
+        _check_unchanged(tables, change.key, change.before)
+
+    def perform(context: Context) -> Message:
+        for change in request.changes:
+            if change.after is None:
+                tables.kv.delete(change.key)
+            elif change.after != change.before:
+                tables.kv.put(change.key, change.after)
+        return Done()
+
+    return perform
+
+
+@operation(Reconnect)
+def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
+    """See the request. The link count of a directory is left to the next check."""
+    _check_version(tables)
+    _check_unchanged(tables, keys.numbered(keys.INODE, request.inode), request.record)
+    inode = tables.inodes.require(request.inode)
+    top = tables.inodes.living_directory(inode.volume)
+    entry = tables.names.find(top, LOST_FOUND)
+    home = None if entry is None else tables.inodes.directory(entry.inode)
+    parent = tables.inodes.get(request.directory)
+    name = b"inode-%d" % inode.number
+    if home is not None and tables.names.find(home, name) is not None:
+        raise TideError(Code.EXISTS, f"{printable(name)} in {printable(LOST_FOUND)}")
+
+    def perform(context: Context) -> Message:
+        found = home or _make_home(tables, top, context.time_ns)
+        if parent is not None:
+            before = tables.names.find(parent, request.name)
+            if before is not None and before.inode == inode.number:
+                tables.names.remove(parent, request.name, before, context.time_ns)
+                tables.inodes.put(parent)
+        if inode.kind is not Kind.DIRECTORY:
+            inode.links = 1
+        tables.names.add(found, name, inode, context.time_ns)
+        inode.changed(context.time_ns)
+        tables.inodes.put(found)
+        tables.inodes.put(inode)
+        return Done()
+
+    return perform
+
+
+def _make_home(tables: Tables, top: Inode, time_ns: int) -> Inode:
+    home = tables.inodes.new(Kind.DIRECTORY, 0o700, 0, 0, time_ns, volume=top.volume)
+    home.links = 2
+    home.next_cookie = FIRST_COOKIE
+    tables.names.add(top, LOST_FOUND, home, time_ns)
+    tables.inodes.put(top)
+    return home
+
+
+@operation(CorrectCounts)
+def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> Perform:
+    """See the request."""
+    _check_version(tables)
+
+    def perform(context: Context) -> Message:
+        totals = tables.totals
+        totals.inodes += request.inodes
+        totals.stored_bytes += request.stored_bytes
+        totals.chunks += request.chunks
+        totals.mounted_inodes += request.mounted_inodes
+        totals.mounted_bytes += request.mounted_bytes
+        volumes = {volume.root: volume for volume in tables.volumes.all()}
+        for change in request.volumes:
+            volume = volumes.get(change.volume)
+            if volume is not None:
+                volume.inodes += change.inodes
+                volume.stored_bytes += change.stored_bytes
+                tables.volumes.put(volume)
+        for change in request.in_trash:
+            tables.trash.correct(change.volume, change.inodes, change.stored_bytes)
+        return Done()
+
+    return perform
+
+
+@operation(RaiseNumbers)
+def raise_numbers(tables: Tables, request: RaiseNumbers, payload: Buffer) -> Perform:
+    """See the request."""
+    _check_version(tables)
+    if max(request.next_inode, request.next_handle) > keys.NUMBER_MAX:
+        raise TideError(Code.INVALID, f"{request} has no numbers behind it")
+
+    def perform(context: Context) -> Message:
+        totals = tables.totals
+        totals.next_inode = max(totals.next_inode, request.next_inode)
+        totals.next_handle = max(totals.next_handle, request.next_handle)
+        return Done()
+
+    return perform
+
+
+def _check_unchanged(tables: Tables, key: bytes, before: bytes | None) -> None:
+    if tables.kv.get(key) != before:
+        raise TideError(Code.STALE_VERSION, f"record {key!r} has changed since it was checked")
+
+
+def _check_version(tables: Tables) -> None:
+    if tables.totals.version < CORRECTIONS:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            "not all metaservers run the new release yet: upgrade the others first",
+        )

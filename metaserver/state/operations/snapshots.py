@@ -1,0 +1,150 @@
+"""Snapshots of directories: CreateSnapshot, RemoveSnapshot, SetSchedule, CopyOnWrite."""
+
+from ....fs.codec import Buffer, pack
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Done, Message
+from ....fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetSchedule, Snapshot
+from ....fs.replicated_limits import SCHEDULED_MAX, SNAPSHOTS_MAX
+from ....fs.snapshot_inodes import INODE_END, TRASH
+from .. import keys
+from ..effects import ChunksDropped, Context
+from ..entries import CopyOnWrite
+from ..history import SnapshotRecord
+from ..tables.catalog import Tables
+from ..tables.dentries import printable
+from ..tables.inodes import Inode
+from ..versions import SNAPSHOTS
+from .checks import check_name
+from .registry import Perform, operation
+
+
+@operation(CreateSnapshot)
+def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) -> Perform:
+    """See the request."""
+    check_version(tables)
+    if tables.totals.next_inode > INODE_END:
+        raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
+    check_name(request.name)
+    directory = tables.inodes.living_directory(request.directory)
+    existing = _find(tables, request.directory, request.name)
+    if existing is not None:
+        if request.nonce and existing.nonce == request.nonce:
+            return lambda context: described(existing)
+        raise TideError(
+            Code.EXISTS, f"directory {directory.number} has a snapshot {printable(request.name)}"
+        )
+    taken = {one.number for one in tables.history.snapshots}
+    if len(taken) >= SNAPSHOTS_MAX:
+        raise TideError(
+            Code.NO_SPACE, f"there are {SNAPSHOTS_MAX} snapshots, which is the most: remove some"
+        )
+
+    def perform(context: Context) -> Message:
+        _names_changed(tables, directory)
+        record = SnapshotRecord(
+            context.log_index,
+            _next_number(tables),
+            directory.number,
+            request.name,
+            context.time_ns,
+            directory.volume,
+            request.nonce,
+            request.floor,
+        )
+        tables.history.begin(record)
+        return described(record)
+
+    return perform
+
+
+@operation(RemoveSnapshot)
+def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) -> Perform:
+    """See the request. The directory may be gone."""
+    found = _find(tables, request.directory, request.name)
+    if found is None:
+        raise TideError(
+            Code.NO_ENTRY,
+            f"directory {request.directory} has no snapshot {printable(request.name)}",
+        )
+    directory = tables.inodes.get(request.directory)
+
+    def perform(context: Context) -> Message:
+        if directory is not None:
+            _names_changed(tables, directory)
+        tables.history.end(found)
+        return Done()
+
+    return perform
+
+
+@operation(SetSchedule)
+def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perform:
+    """See the request. The directory may be gone when a schedule ends."""
+    check_version(tables)
+    if not (0 <= request.hourly <= SCHEDULED_MAX and 0 <= request.daily <= SCHEDULED_MAX):
+        raise TideError(Code.INVALID, f"at most {SCHEDULED_MAX} snapshots of a kind can be kept")
+    is_kept = request.hourly or request.daily
+    if is_kept:
+        tables.inodes.living_directory(request.directory)
+
+    def perform(context: Context) -> Message:
+        key = keys.numbered(keys.SCHEDULE, request.directory)
+        if is_kept:
+            tables.kv.put(key, pack((request.hourly, request.daily)))
+        else:
+            tables.kv.delete(key)
+        return Done()
+
+    return perform
+
+
+@operation(CopyOnWrite)
+def copy_on_write(tables: Tables, request: CopyOnWrite, payload: Buffer) -> Perform:
+    """See the request."""
+    chunk = tables.chunks.record(request.handle)
+    if chunk is None or not tables.chunks.is_in_file(request.handle, chunk):
+        raise TideError(Code.LAYOUT_CHANGED, f"chunk {request.handle:016x} is in no file")
+
+    def perform(context: Context) -> Message:
+        unused = tables.chunks.copied_on_write(
+            request.handle, request.copy, request.version, request.length
+        )
+        context.effects.extend(ChunksDropped.each(unused))
+        return Done()
+
+    return perform
+
+
+def check_version(tables: Tables) -> None:
+    """NOT_SUPPORTED as long as some metaserver does not know snapshots."""
+    if tables.totals.version < SNAPSHOTS:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            "not all metaservers run the new release yet: upgrade the others first",
+        )
+
+
+def described(record: SnapshotRecord) -> Snapshot:
+    """A snapshot, for clients."""
+    return Snapshot(record.number, record.directory, record.name, record.made_ns)
+
+
+def _find(tables: Tables, directory: int, name: bytes) -> SnapshotRecord | None:
+    snapshots = tables.history.snapshots
+    return next((one for one in snapshots if (one.directory, one.name) == (directory, name)), None)
+
+
+def _names_changed(tables: Tables, directory: Inode) -> None:
+    """Clients must look again whether there is ``.snapshots``, and what is in it."""
+    directory.change += 1
+    directory.data_version += 1
+    tables.inodes.put(directory)
+
+
+def _next_number(tables: Tables) -> int:
+    """One that was not in use for long: programs and clients may remember inode numbers."""
+    taken = {one.number for one in tables.history.snapshots}
+    while True:
+        tables.totals.snapshot = tables.totals.snapshot % (TRASH - 1) + 1
+        if tables.totals.snapshot not in taken:
+            return tables.totals.snapshot

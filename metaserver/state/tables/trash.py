@@ -1,0 +1,374 @@
+"""The trash: what was deleted or replaced, for a while.
+
+A file whose last name is removed, and that nobody has open any more, stays an orphan as it is.
+Its names are kept in *bins*, one for each hour and volume. So a deletion copies no bytes, however
+large the file is. Of a directory its record is kept, with the times that it had before something
+was removed from it.
+
+A bin shows a tree: the names that were removed, and the directories that lead to them. A name
+whose file has another one stays hidden, and appears with the last one.
+"""
+
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.codec import decode, pack, unpack
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message
+from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in
+from .. import keys
+from ..effects import Context, Orphaned
+from ..kv import KeyValue
+from .dentries import Dentry, Listed, Names
+from .inodes import Inode, Inodes, decoded
+from .volumes import Volumes
+from .xattrs import Xattrs
+
+BIN_NS = 3_600 * 10**9
+DEFAULT = 0
+"""In place of a volume: the setting of those that have none."""
+_LEADS = b"z"
+"""Beside the kept records: (directory, subdirectory) where something below was removed."""
+_NAMES = b"y"
+"""The number of names of an inode in a bin."""
+
+
+class Bin(Message):
+    """What was deleted in a volume within an hour. ``removed``: it is still to be emptied."""
+
+    epoch: int
+    number: int
+    volume: int
+    begun_ns: int
+    removed: bool = False
+
+
+class InTrash(NamedTuple):
+    """What is set for a volume (``kept_s`` None: nothing), and how much it has in the trash."""
+
+    kept_s: int | None = None
+    inodes: int = 0
+    stored_bytes: int = 0
+
+    def with_one(self, inode: Inode, more: int) -> "InTrash":
+        """With an inode, or without it (-1)."""
+        stored_bytes = self.stored_bytes + more * inode.stored_bytes
+        return self._replace(inodes=self.inodes + more, stored_bytes=stored_bytes)
+
+
+class _Kept(NamedTuple):
+    """A directory as it was before names were removed from it, and its ``change`` after that."""
+
+    inode: Inode
+    change: int
+
+
+class Trash:
+    """All bins."""
+
+    def __init__(
+        self,
+        kv: KeyValue,
+        volumes: Volumes,
+        inodes: Inodes,
+        names: Names,
+        xattrs: Xattrs,
+    ) -> None:
+        self._kv = kv
+        self._volumes = volumes
+        self._inodes = inodes
+        self._names = names
+        self._xattrs = xattrs
+        self._bins = [decode(Bin, packed) for _, packed in kv.scan(keys.BIN)]
+        self._of_volumes = {
+            keys.last_number(key): InTrash(*unpack(packed)) for key, packed in kv.scan(keys.TRASH)
+        }
+
+    # --- what is set, and what is used
+
+    def of(self, volume: int) -> InTrash:
+        """The record of a volume."""
+        return self._of_volumes.get(volume, InTrash())
+
+    def put(self, volume: int, record: InTrash) -> None:
+        """Write the record of a volume."""
+        self._kv.put(keys.numbered(keys.TRASH, volume), pack(record))
+        self._of_volumes[volume] = record
+
+    def kept_s(self, volume: int) -> int | None:
+        """For how long what is deleted in a volume is kept; None: that was never set."""
+        own = self.of(volume).kept_s
+        return self.of(DEFAULT).kept_s if own is None else own
+
+    def set_kept(self, volume: int, seconds: int) -> None:
+        """Keep what is deleted in a volume for so long."""
+        self.put(volume, self.of(volume)._replace(kept_s=seconds))
+
+    def volumes(self) -> Iterable[int]:
+        """All volumes that have a record."""
+        return self._of_volumes.keys()
+
+    def correct(self, volume: int, inodes: int, stored_bytes: int) -> None:
+        """Add what is missing in the record of a volume."""
+        now = self.of(volume)
+        more = now._replace(
+            inodes=now.inodes + inodes, stored_bytes=now.stored_bytes + stored_bytes
+        )
+        self.put(volume, more)
+
+    def inodes(self) -> int:
+        """How many inodes are in all of it."""
+        return sum(record.inodes for record in self._of_volumes.values())
+
+    def stored_bytes(self) -> int:
+        """How much all of it takes."""
+        return sum(record.stored_bytes for record in self._of_volumes.values())
+
+    # --- bins
+
+    @property
+    def bins(self) -> Sequence[Bin]:
+        """Those that can be looked at, the oldest first."""
+        return [one for one in self._bins if not one.removed]
+
+    def _put(self, record: Bin) -> None:
+        self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
+        others = [one for one in self._bins if one.epoch != record.epoch]
+        self._bins = sorted([*others, record], key=lambda one: one.epoch)
+
+    def _bin(self, volume: int, context: Context) -> Bin:
+        """That of this hour."""
+        hour_ns = context.time_ns - context.time_ns % BIN_NS
+        found = next((one for one in reversed(self.bins) if one.volume == volume), None)
+        if found is not None and found.begun_ns == hour_ns:
+            return found
+        taken = {one.number for one in self._bins}
+        number = next(one for one in range(TRASH + 1, NUMBER_END) if one not in taken)
+        made = Bin(context.log_index, number, volume, hour_ns)
+        self._put(made)
+        return made
+
+    def remove(self, record: Bin) -> None:
+        """Nobody sees it any more; ``sweep`` does the rest."""
+        self._put(replace(record, removed=True))
+
+    def gives_room(self, volume: int) -> bool:
+        """Whether a volume has something in the trash that can still be deleted."""
+        return any(one.volume == volume for one in self._bins)
+
+    @property
+    def has_removed(self) -> bool:
+        """Whether there is anything to sweep."""
+        return any(one.removed for one in self._bins)
+
+    # --- deletions
+
+    def lost_name(self, directory: Inode, name: bytes, dentry: Dentry, context: Context) -> None:
+        """A name is about to be removed from a directory, or to lead to something else."""
+        volume = directory.volume
+        if not self.kept_s(volume) or self._volumes.get(volume).removed:
+            return
+        if len(self._bins) >= NUMBER_END - TRASH - 1:
+            return  # something is wrong with the time of day
+        epoch = self._bin(volume, context).epoch
+        self._keep_directory(epoch, directory)
+        before = self._find(epoch, directory.number, name)
+        if before is not None:
+            self._forget_name(epoch, directory.number, name, before, context)
+        key = keys.named(keys.DENTRY, directory.number, name)
+        self._kv.put(keys.binned(epoch, key), pack(dentry))
+        key = keys.paired(keys.LISTING, directory.number, dentry.cookie)
+        self._kv.put(keys.binned(epoch, key), pack((dentry.inode, name)))
+        if dentry.kind == Kind.DIRECTORY:
+            self._keep_directory(epoch, self._inodes.require(dentry.inode))
+        else:
+            self._count(epoch, dentry.inode, 1)
+
+    def _keep_directory(self, epoch: int, directory: Inode) -> None:
+        """Keep its times from before something was removed, and the way that leads to it."""
+        key = keys.binned(epoch, keys.numbered(keys.INODE, directory.number))
+        kept = self._kept(key)
+        is_new = kept is None or kept.change != directory.change
+        inode = directory if is_new or kept is None else kept.inode
+        self._kv.put(key, pack((pack(inode), directory.change + 1)))
+        for name, value in [*self._xattrs.of(directory.number)] if is_new and inode.xattrs else ():
+            xattr = keys.named(keys.XATTR, directory.number, name)
+            self._kv.put(keys.binned(epoch, xattr), value)
+        while directory.number != directory.volume:
+            way = keys.binned(epoch, keys.paired(_LEADS, directory.parent, directory.number))
+            if self._kv.get(way) is not None:
+                return
+            self._kv.put(way, b"")
+            directory = self._inodes.require(directory.parent)
+
+    def _kept(self, key: bytes) -> _Kept | None:
+        packed = self._kv.get(key)
+        if packed is None:
+            return None
+        inode, change = unpack(packed)
+        return _Kept(decoded(inode), change)
+
+    def _count(self, epoch: int, inode: int, more: int) -> int:
+        key = keys.binned(epoch, keys.numbered(_NAMES, inode))
+        packed = self._kv.get(key)
+        count = more + (0 if packed is None else int(unpack(packed)))
+        if count:
+            self._kv.put(key, pack(count))
+        else:
+            self._kv.delete(key)
+        return count
+
+    def take(self, inode: Inode) -> bool:
+        """Whether the trash has a name of an orphan that nobody has open. Then it stays."""
+        if inode.kind is Kind.DIRECTORY or not self._links(inode.number):
+            return False
+        self._inodes.set_trashed(inode)
+        self.put(inode.volume, self.of(inode.volume).with_one(inode, 1))
+        return True
+
+    def _links(self, inode: int) -> int:
+        """How many names an inode has in the trash."""
+        counts = (
+            self._kv.get(keys.binned(one.epoch, keys.numbered(_NAMES, inode))) for one in self.bins
+        )
+        return sum(int(unpack(packed)) for packed in counts if packed is not None)
+
+    # --- what can be seen
+
+    def inode(self, record: Bin, number: int) -> Inode | None:
+        """An inode in a bin; None: it is not there, or still alive."""
+        if self._inodes.is_trashed(number):
+            inode = self._inodes.require(number)
+            inode.links = self._links(number)
+            return inode
+        kept = self._kept(keys.binned(record.epoch, keys.numbered(keys.INODE, number)))
+        if kept is not None:
+            return kept.inode
+        alive = self._inodes.get(number)
+        is_root = number == record.volume
+        return alive if alive is not None and (is_root or self._leads_to(record, alive)) else None
+
+    def _leads_to(self, record: Bin, directory: Inode) -> bool:
+        way = keys.paired(_LEADS, directory.parent, directory.number)
+        return self._kv.get(keys.binned(record.epoch, way)) is not None
+
+    def find(self, record: Bin, directory: int, name: bytes) -> Inode | None:
+        """What has this name in a directory of a bin."""
+        dentry = self._find(record.epoch, directory, name)
+        found = None if dentry is None else self.inode(record, dentry.inode)
+        if found is not None:
+            return found
+        alive = self._inodes.get(self._names.resolve(directory, name))
+        if alive is None or alive.kind is not Kind.DIRECTORY or not self._leads_to(record, alive):
+            return None
+        return self.inode(record, alive.number)
+
+    def listing(self, record: Bin, directory: int, cookie: int) -> Iterator[tuple[Listed, Inode]]:
+        """The names behind ``cookie``, by cookie. A removed directory and a new one may have the
+        same name: then only the first is shown."""
+        both = self._removed(record, directory, cookie), self._ways(record, directory, cookie)
+        for listed in heapq.merge(*both, key=lambda one: one.cookie):
+            found = self.inode(record, listed.inode)
+            if found is not None:
+                yield listed, found
+
+    def _removed(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
+        """The names that were removed from a directory."""
+        prefix = keys.binned(record.epoch, keys.numbered(keys.LISTING, directory))
+        after = keys.binned(record.epoch, keys.paired(keys.LISTING, directory, cookie))
+        for key, packed in self._kv.scan(prefix, after):
+            inode, name = unpack(packed)
+            yield Listed(keys.last_number(key), name, inode)
+
+    def _ways(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
+        """The directories that are still there, and lead to something that was removed."""
+        prefix = keys.binned(record.epoch, keys.numbered(_LEADS, directory))
+        leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
+        alive = {inode for inode in leading if self._is_in(inode, directory)}
+        if alive:
+            for listed in self._names.listing(directory, cookie):
+                if listed.inode in alive and not self._find(record.epoch, directory, listed.name):
+                    yield listed
+
+    def _is_in(self, number: int, directory: int) -> bool:
+        inode = self._inodes.get(number)
+        return inode is not None and inode.links > 0 and inode.parent == directory
+
+    def xattrs(self, record: Bin, number: int) -> dict[bytes, bytes]:
+        """The extended attributes of an inode in a bin."""
+        prefix = keys.binned(record.epoch, keys.numbered(keys.XATTR, number))
+        start = len(prefix)
+        kept = {key[start:]: value for key, value in self._kv.scan(prefix)}
+        return kept or dict(self._xattrs.of(number))
+
+    # --- removal from the trash
+
+    def discard(self, record: Bin, directory: int, name: bytes, context: Context) -> None:
+        """Remove a name for good. NO_ENTRY, NOT_EMPTY."""
+        dentry = self._find(record.epoch, directory, name)
+        assert dentry is not None, "checked before"
+        self._forget_name(record.epoch, directory, name, dentry, context)
+
+    def check_discard(self, record: Bin, directory: int, name: bytes) -> Inode:
+        """The inode with this name, if the name can be removed from the trash."""
+        dentry = self._find(record.epoch, directory, name)
+        found = None if dentry is None else self.inode(record, dentry.inode)
+        if found is None:
+            raise TideError(Code.NO_ENTRY, "in the trash: what leads to something stays")
+        if found.kind is Kind.DIRECTORY and next(self.listing(record, found.number, 0), None):
+            raise TideError(Code.NOT_EMPTY, "a directory in the trash")
+        return found
+
+    def _find(self, epoch: int, directory: int, name: bytes) -> Dentry | None:
+        key = keys.binned(epoch, keys.named(keys.DENTRY, directory, name))
+        packed = self._kv.get(key)
+        return None if packed is None else Dentry(*unpack(packed))
+
+    def _forget_name(
+        self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
+    ) -> None:
+        listing = keys.paired(keys.LISTING, directory, dentry.cookie)
+        self._kv.delete(keys.binned(epoch, keys.named(keys.DENTRY, directory, name)))
+        self._kv.delete(keys.binned(epoch, listing))
+        if dentry.kind != Kind.DIRECTORY:
+            self._count(epoch, dentry.inode, -1)
+            if not self._links(dentry.inode):
+                self._release(dentry.inode, context)
+
+    def _release(self, number: int, context: Context) -> None:
+        """The trash has no name of an inode any more: it is deleted."""
+        if self._inodes.is_trashed(number):
+            inode = self._inodes.require(number)
+            self.put(inode.volume, self.of(inode.volume).with_one(inode, -1))
+            self._inodes.begin_unnamed(inode, linkable=False)
+            context.effects.append(Orphaned(number))
+
+    def sweep(self, most: int, context: Context) -> int:
+        """Delete up to ``most`` records of removed bins; how many these were."""
+        swept = 0
+        while swept < most and self.has_removed:
+            record = next(one for one in self._bins if one.removed)
+            prefix = keys.binned(record.epoch, b"")
+            found = []
+            for key, _ in self._kv.scan(prefix):
+                found.append(key)
+                if len(found) == most - swept:
+                    break
+            for key in found:
+                self._kv.delete(key)
+                if key[len(prefix) :][:1] == _NAMES and not self._links(keys.last_number(key)):
+                    self._release(keys.last_number(key), context)
+            swept += len(found)
+            if swept < most:
+                self._kv.delete(keys.numbered(keys.BIN, record.epoch))
+                self._bins = [one for one in self._bins if one.epoch != record.epoch]
+        return swept
+
+
+def in_bin(attributes: Attributes, where: Bin) -> Attributes:
+    """With the number that an inode has in a bin."""
+    return replace(attributes, inode=inode_in(where.number, attributes.inode))

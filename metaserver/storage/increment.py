@@ -1,0 +1,129 @@
+"""Incremental checkpoints: what has changed since a checkpoint, in files beside its copy.
+
+Each has the keys that were written since the one before it, with their last values. So it costs
+what has changed, like a minor compaction in Bigtable (Chang et al. 2006, section 5.4). See
+``docs/formats.md``.
+"""
+
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import trio
+
+from ...fs.codec import Buffer, checksum, decode, pack, unpack
+from ...fs.errors import Code, TideError
+from ...fs.limits import KIB
+from ...fs.messages.base import Message
+from ...fs.ports.disk import Disk, File
+from ...fs.ports.replace_file import temporary_path
+
+FORMAT = 1
+_FRAME = struct.Struct("<IQ")  # length of the body, checksum of the body
+_BLOCK_PAIRS = 256
+_BLOCK_BYTES = 256 * KIB
+"""A block ends behind so many pairs or bytes, which is less than a millisecond of work."""
+
+Pair = tuple[bytes, bytes | None]
+"""A key and its value. None: it was removed."""
+
+
+class Header(Message):
+    """An increment holds what the entries behind ``since`` and up to ``index`` have changed."""
+
+    format: int
+    cluster: str
+    since: int
+    index: int
+    term: int
+
+
+class Increment:
+    """One that exists."""
+
+    def __init__(self, disk: Disk, path: str, header: Header) -> None:
+        self._disk = disk
+        self._path = path
+        self.header = header
+
+    async def read(self, use: Callable[[Sequence[Pair]], None]) -> None:
+        """Call ``use`` with all its pairs, a block at a time. CORRUPT, naming file and place: it is
+        not what was written."""
+        file = self._disk.open(self._path)
+        try:
+            _, offset = await _read_frame(file, self._path, 0)
+            while True:
+                block, offset = await _read_frame(file, self._path, offset)
+                if not block:
+                    return
+                use(block)
+        finally:
+            file.close()
+
+
+async def open_increment(disk: Disk, path: str) -> Increment:
+    """CORRUPT, NOT_SUPPORTED or MALFORMED: it cannot be used."""
+    file = disk.open(path)
+    try:
+        fields, _ = await _read_frame(file, path, 0)
+    finally:
+        file.close()
+    header = decode(Header, pack(fields))
+    if header.format != FORMAT:
+        raise TideError(Code.NOT_SUPPORTED, f"{path} is in format {header.format}")
+    return Increment(disk, path, header)
+
+
+async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable[Pair]) -> None:
+    """It is on stable storage when this returns. TideError: there is none."""
+    temporary = temporary_path(path)
+    file = disk.open(temporary, create=True)
+    try:
+        try:
+            file.truncate(0)
+            offset = _write_frame(file, 0, header)
+            for block in in_blocks(pairs):
+                offset = _write_frame(file, offset, block)
+                await trio.lowlevel.checkpoint()
+            _write_frame(file, offset, [])
+            await file.sync()
+        finally:
+            file.close()
+    except TideError:
+        disk.remove(temporary)
+        raise
+    disk.rename(temporary, path)
+    await disk.sync_folder(path.rpartition("/")[0])
+
+
+def in_blocks(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
+    """The pairs in lists that are neither long nor large."""
+    block: list[Pair] = []
+    size = 0
+    for pair in pairs:
+        block.append(pair)
+        size += len(pair[1] or b"")
+        if len(block) == _BLOCK_PAIRS or size >= _BLOCK_BYTES:
+            yield block
+            block, size = [], 0
+    if block:
+        yield block
+
+
+def _write_frame(file: File, offset: int, value: object) -> int:
+    """Write it at ``offset``; the answer is the offset behind it."""
+    body = pack(value)
+    # The offset is part of the checksum: a frame counts only where it was written.
+    file.write(offset, [_FRAME.pack(len(body), checksum(body, offset)), body])
+    return offset + _FRAME.size + len(body)
+
+
+async def _read_frame(file: File, path: str, offset: int) -> tuple[Any, int]:
+    """The value at ``offset``, and the offset behind it."""
+    head = await file.read(offset, _FRAME.size)
+    if len(head) == _FRAME.size:
+        length, digest = _FRAME.unpack(head)
+        body: Buffer = await file.read(offset + _FRAME.size, length)
+        if len(body) == length and checksum(body, offset) == digest:
+            return unpack(body), offset + _FRAME.size + length
+    raise TideError(Code.CORRUPT, f"{path} is damaged at offset {offset}")

@@ -1,0 +1,67 @@
+"""What the check of a metaserver's state costs, and how long the event loop waits for it."""
+
+import os
+import tempfile
+import time
+from pathlib import Path
+
+import trio
+from growth_state import Synthetic, apart, own_bytes
+from tidefs.metaserver.state.check.invariants import findings
+from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.tables.catalog import Tables
+from tidefs.metaserver.storage.examined import Examined
+from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.metaserver.storage.store_lmdb import LmdbStore
+
+CALLS_PER_REQUEST = 5
+"""The loop gives up the interpreter's lock at each system call, and has to get it back."""
+PAUSE_S = 0.001
+
+
+def measure(counts: list[int]) -> list[str]:
+    """The rows of the table."""
+    rows = []
+    for count in counts:
+        with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
+            apart(lambda count=count, name=name: _fill(Path(name), count))
+            found = apart(lambda name=name: trio.run(_check, Path(name)))
+        rows += [
+            f"| check of the state, {count:,} files | s | {found['s']:,.0f} |",
+            f"| memory for it | MiB | {found['bytes'] / 2**20:,.0f} |",
+            f"| longest turn of the leader's loop meanwhile | ms | {found['turn_ms']:,.1f} |",
+        ]
+    return rows
+
+
+def _fill(folder: Path, count: int) -> None:
+    kv = LmdbKeyValue(str(folder))
+    Synthetic(State(kv), kv.commit).add_files([b"file-%d" % number for number in range(count)])
+    kv.close()
+
+
+async def _check(folder: Path) -> dict[str, float]:
+    store = LmdbStore(str(folder), LmdbKeyValue(str(folder)))
+    turns_s = [0.0]
+    before, began = own_bytes(), time.monotonic()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_serve, turns_s)
+        assert not await store.examine(_look)
+        nursery.cancel_scope.cancel()
+    took_s, used = time.monotonic() - began, own_bytes() - before
+    store.close()
+    return {"s": took_s, "bytes": used, "turn_ms": max(turns_s) * 1000}
+
+
+def _look(read: Examined) -> int:
+    return sum(1 for _ in findings(Tables(read)))
+
+
+async def _serve(turns_s: list[float]) -> None:
+    """As the loop of a leader does that answers small requests."""
+    while True:
+        began = time.monotonic()
+        for _ in range(CALLS_PER_REQUEST):
+            os.sched_yield()
+        turns_s.append(time.monotonic() - began)
+        await trio.sleep(PAUSE_S)

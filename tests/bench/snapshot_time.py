@@ -1,0 +1,135 @@
+"""How long a snapshot of a large tree takes while an archive is unpacked in it.
+
+    python tests/bench/snapshot_time.py [--files 100000] [--rounds 5]
+
+Makes a cluster on this machine (one metaserver, three chunkservers, three copies), and a tree of
+small files in it. The times are those of whole commands: a command without work is beside them.
+Afterwards both sides are changed by random operations, as far as they can be: each file of the last
+snapshot, and each of the directory itself, must have what it should.
+"""
+
+import argparse
+import contextlib
+import itertools
+import random
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from tidefs.tests.bench.table import QUICK, Sizes, expect, library_archive
+from tidefs.tests.campaign.stage import run, stage, tidefs
+
+FILES_EACH = 100
+CHANGES = 2_000
+Tree = dict[str, str]
+"""The content of each file."""
+
+
+def main() -> None:
+    """Measure."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--files", type=int, default=100_000)
+    parser.add_argument("--rounds", type=int, default=5)
+    options = parser.parse_args()
+    with stage(3, 3) as cluster:
+        work = cluster.mount() / "work"
+        tree = _grow(work / "tree", options.files)
+        archive = library_archive(QUICK if options.files < 10_000 else Sizes())
+        times = _snapshots(work, archive, options.rounds)
+        last = f"round-{options.rounds - 1}"
+        changed = _change(work / "tree", tree, random.Random(1))
+        _compare(work / ".snapshots" / last / "tree", tree)
+        _compare(work / "tree", changed)
+        listing_s = _seconds("changes", work, "--since", last, "--files0")
+        began = time.perf_counter()
+        run("find", work, "-newer", work / ".snapshots" / last)
+        walk_s = time.perf_counter() - began
+        nothing_s = _seconds("--version")
+    sys.stdout.write(
+        "| command | median | longest |\n|---|---:|---:|\n"
+        f"| `tidefs snapshot create`, {options.files:,} files, during an untar |"
+        f" {statistics.median(times):.2f} s | {max(times):.2f} s |\n"
+        f"| `tidefs changes`, {CHANGES:,} changes | {listing_s:.2f} s | |\n"
+        f"| `find -newer` | {walk_s:.2f} s | |\n"
+        f"| `tidefs --version` | {nothing_s:.2f} s | |\n"
+    )
+
+
+def _grow(top: Path, count: int) -> Tree:
+    made: Tree = {}
+    for number in range(count):
+        path = f"{number // FILES_EACH}/{number}"
+        if number % FILES_EACH == 0:
+            (top / path).parent.mkdir(parents=True)
+        (top / path).write_text(path)
+        made[path] = path
+    return made
+
+
+def _seconds(*arguments: object) -> float:
+    began = time.perf_counter()
+    tidefs(*arguments)
+    return time.perf_counter() - began
+
+
+def _snapshots(work: Path, archive: Path, rounds: int) -> list[float]:
+    """Each one while files are being made."""
+    with _unpacking(archive, work):
+        return [_seconds("snapshot", "create", work, f"round-{one}") for one in range(rounds)]
+
+
+@contextlib.contextmanager
+def _unpacking(archive: Path, work: Path) -> Iterator[None]:
+    """An archive is unpacked there, again and again."""
+    begun, stop = threading.Event(), threading.Event()
+
+    def unpack() -> None:
+        for number in itertools.count():
+            there = work / f"unpacked-{number}"
+            there.mkdir()
+            with subprocess.Popen(["tar", "-xf", archive, "-C", there]):
+                begun.set()
+            if stop.is_set():
+                return
+
+    thread = threading.Thread(target=unpack)
+    thread.start()
+    begun.wait()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def _change(top: Path, before: Tree, randomness: random.Random) -> Tree:
+    """Files are written, removed and moved, and the snapshot refuses that."""
+    now = dict(before)
+    for number in range(CHANGES):
+        path = randomness.choice([*now]) if number % 100 == 0 else next(iter(now))
+        content = now.pop(path)
+        match randomness.randrange(3):
+            case 0:
+                (top / path).write_text(f"changed {number}")
+                now[path] = f"changed {number}"
+            case 1:
+                (top / path).unlink()
+            case _:
+                (top / path).rename(top / f"moved-{number}")
+                now[f"moved-{number}"] = content
+    return now
+
+
+def _compare(top: Path, wanted: Tree) -> None:
+    found = {
+        str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()
+    }
+    expect(found == wanted, True, f"the {len(wanted)} files below {top}")
+
+
+if __name__ == "__main__":
+    main()

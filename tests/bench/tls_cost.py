@@ -1,0 +1,148 @@
+"""What TLS costs: a closed cluster beside an open one, each used over TCP from "another machine".
+
+    python tests/bench/tls_cost.py [--rounds 5] [--quick]
+
+Makes two clusters on this machine (one metaserver, one chunkserver), and measures them in turns;
+needs root. The client has a host name of its own, else it would use Unix sockets. Prints a Markdown
+table: the median of the rounds for each cluster, and the median of the ratios of their speeds; 0.50
+means half as fast with TLS. Before files are looked at and read, the client is mounted again, so it
+has none of them in memory. The servers have.
+"""
+
+import argparse
+import json
+import os
+import re
+import statistics
+import sys
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from tidefs.tests.bench.served import MIB, read_mib_per_s
+from tidefs.tests.campaign.stage import TIDEFS, Stage, run, stage, tidefs
+
+AS_ANOTHER = ("unshare", "--uts", "sh", "-c", 'hostname laptop && exec "$@"', "sh")
+APPEND_BYTES = 512
+
+
+class Sizes(NamedTuple):
+    """How much work each case is."""
+
+    file_mib: int = 128
+    files: int = 2_000
+    appends: int = 300
+
+
+QUICK = Sizes(file_mib=16, files=200, appends=30)
+
+
+class Laptop:
+    """A mount of one cluster over TCP."""
+
+    def __init__(self, cluster: Stage, source: str) -> None:
+        self.point = cluster.folder / "laptop"
+        self.point.mkdir()
+        self._identity = f"XDG_CONFIG_HOME={cluster.folder}"
+        self._mount(source)
+        cluster.mounts.append(self.point)
+        self._source = source.rpartition("@")[2]
+
+    def _mount(self, source: str) -> None:
+        run("env", self._identity, *AS_ANOTHER, *TIDEFS, "mount", source, self.point)
+
+    def forget(self) -> None:
+        """Mount again."""
+        tidefs("umount", self.point)
+        self._mount(self._source)
+
+
+def main() -> None:
+    """Measure."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--quick", action="store_true", help="little work, one round: a smoke test")
+    options = parser.parse_args()
+    sizes, rounds = (QUICK, 1) if options.quick else (Sizes(), options.rounds)
+    with stage(1, 1) as plain, stage(1, 1) as closed:
+        tidefs("access", "enable", closed.cluster)
+        said = tidefs("access", "add", closed.cluster, "laptop")
+        found = re.search(r"tidefs mount (\S+@\S+)", said)
+        assert found, said
+        laptops = [Laptop(plain, _address(plain)), Laptop(closed, found[1])]
+        speeds = [
+            [_measure(laptop, number, sizes) for laptop in laptops] for number in range(rounds)
+        ]
+    _table(speeds)
+
+
+def _address(cluster: Stage) -> str:
+    """Where the metaserver of an open cluster is reached."""
+    ready = json.loads((cluster.cluster / "meta-1" / "ready").read_text())
+    (address,) = (one for one in ready["addresses"] if one.startswith("tcp:"))
+    return str(address).removeprefix("tcp:")
+
+
+def _measure(laptop: Laptop, number: int, sizes: Sizes) -> dict[str, float]:
+    """The speed of each case, by its name and unit."""
+    top = laptop.point / str(number)
+    top.mkdir()
+    paths = [f"{top}/{index}" for index in range(sizes.files)]
+    write_s = _seconds(_write, top, sizes.file_mib)
+    create_s = _seconds(_create, paths)
+    append_s = _seconds(_append, top, sizes.appends)
+    laptop.forget()
+    stat_s = _seconds(_stat, paths)
+    return {
+        "write a file, fsync | MiB/s": sizes.file_mib / write_s,
+        "read it | MiB/s": read_mib_per_s(top / "file"),
+        "create empty files | a second": sizes.files / create_s,
+        "stat them | a second": sizes.files / stat_s,
+        f"append {APPEND_BYTES} bytes, fsync | a second": sizes.appends / append_s,
+    }
+
+
+def _seconds(work: Callable[..., None], *arguments: object) -> float:
+    began = time.perf_counter()
+    work(*arguments)
+    return time.perf_counter() - began
+
+
+def _write(top: Path, count_mib: int) -> None:
+    noise = os.urandom(MIB)
+    with (top / "file").open("xb", buffering=0) as file:
+        for _ in range(count_mib):
+            file.write(noise)
+        os.fsync(file.fileno())
+
+
+def _create(paths: Iterable[str]) -> None:
+    for path in paths:
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
+
+
+def _stat(paths: Iterable[str]) -> None:
+    for path in paths:
+        os.stat(path)
+
+
+def _append(top: Path, count: int) -> None:
+    with (top / "log").open("ab", buffering=0) as log:
+        for _ in range(count):
+            log.write(bytes(APPEND_BYTES))
+            os.fsync(log.fileno())
+
+
+def _table(speeds: list[list[dict[str, float]]]) -> None:
+    """``speeds``: for each round, those without and with TLS."""
+    sys.stdout.write("| case | unit | without TLS | with TLS | ratio |\n|---|---|---:|---:|---:|\n")
+    for name in speeds[0][0]:
+        pairs = [(plain[name], closed[name]) for plain, closed in speeds]
+        plain, closed = (statistics.median(one) for one in zip(*pairs, strict=True))
+        ratio = statistics.median(closed / plain for plain, closed in pairs)
+        sys.stdout.write(f"| {name} | {plain:,.0f} | {closed:,.0f} | {ratio:.2f} |\n")
+
+
+if __name__ == "__main__":
+    main()

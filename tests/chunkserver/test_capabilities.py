@@ -1,0 +1,152 @@
+"""A client gets at those chunks for which a metaserver has given it a capability."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+from tidefs.chunkserver.capabilities import CapabilityCheck
+from tidefs.fs.access.capabilities import KEY_BYTES, capability
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import SESSION_LEASE_MS
+from tidefs.fs.messages import chunk
+from tidefs.fs.messages.hello import CLIENT
+from tidefs.fs.ports.network import Speaker
+from tidefs.fs.rpc.handshake import Identity
+from tidefs.fs.rpc.peer import Mutation, connect, no_requests
+from tidefs.tests.rights_table import AT_CHUNKSERVERS, COLUMNS, Vouching, rows, speakers
+from trio.testing import MockClock
+
+CHUNK, OTHER, CLONE = 7, 8, 9
+KEY, OLD_KEY, NEW_KEY = (bytes([one]) * KEY_BYTES for one in range(3))
+NOT_FOR_IT = (Code.ACCESS_DENIED, Code.WRONG_ROLE)
+LAPTOP = Speaker("test", CLIENT, 5)
+
+
+class Guarded:
+    """A chunkserver that only machines with access may use."""
+
+    def __init__(self, house, server):
+        self.house = house
+        self.server = server
+
+    async def ask(self, speaker, request):
+        """What becomes of a request: ``done``, or the code of the error."""
+        self.server.network.speaker = speaker
+        role = speaker.role or CLIENT
+        hello = Identity("test", role, 0 if role == CLIENT else speaker.number).hello()
+        house, mutation = self.house, None
+        payload = [b"bytes"] if isinstance(request, chunk.WriteChunk) else []
+        if payload:
+            mutation = Mutation(speaker.number + 1, 0, 1)
+        peer = await connect(house.ports, self.server.address, hello, no_requests, house.nursery)
+        try:
+            await peer.call(request, payload=payload, mutation=mutation)
+        except TideError as error:
+            return error.code
+        finally:
+            peer.close("asked")
+        return "done"
+
+    def requests(self, key=None, handle=CHUNK, *, write=True):
+        """What a client may ask about the chunk, with capabilities for ``handle`` by this key."""
+        places = [self.server.place]
+        shown = capability(key, handle, write=write) if key else b""
+        clone = capability(key, handle + CLONE - CHUNK, write=write) if key else b""
+        return [
+            chunk.WriteChunk(CHUNK, 1, 0, True, 0, [], capability=shown),
+            chunk.SyncChunk(CHUNK, 1, capability=shown),
+            chunk.ReadChunk(CHUNK, 1, 0, 5, shown),
+            chunk.CloneChunk(CLONE, 1, CHUNK, 1, 5, places, clone, shown),
+            chunk.LocateChunk(CHUNK, 1, shown),
+        ]
+
+
+@pytest.fixture
+async def guarded(open_house):
+    async with open_house(0) as house:
+        metaserver = house.metaserver
+        metaserver.keys = chunk.Keys([KEY, OLD_KEY], [])
+        server = await house.add(network=Vouching(), identity="vouched for")
+        await metaserver.until(lambda: server.server in metaserver.complete)
+        yield Guarded(house, server)
+
+
+@pytest.mark.parametrize("column", COLUMNS)
+async def test_the_table_is_right(guarded, column):
+    speaker, shown = speakers("test")[column], rows()
+    for with_one, without in zip(guarded.requests(KEY), guarded.requests(), strict=True):
+        cell = shown[type(without).__name__][column]
+        found = await guarded.ask(speaker, without), await guarded.ask(speaker, with_one)
+        if cell == "capability":
+            assert found == (Code.NO_CAPABILITY, "done"), without
+        elif cell == "yes":
+            assert found == ("done", "done"), without
+        else:
+            assert cell == "no"
+            assert {*found} <= {*NOT_FOR_IT}, without
+    of_leader = [chunk.SetVersion(CHUNK, 1, 2, -1), chunk.DeleteChunks([(CHUNK, 9)])]
+    of_leader += [chunk.CopyChunk(CHUNK, 1, []), chunk.DigestChunk(CHUNK, 1)]
+    of_leader += [chunk.SetWriteFloor(5), chunk.FetchAhead(CHUNK, [], 1), chunk.ReadAll(0)]
+    of_leader.append(chunk.SetKeys(chunk.Keys([], [])))
+    for request in of_leader:
+        assert shown[type(request).__name__][column] == "no"
+        assert await guarded.ask(speaker, request) in NOT_FOR_IT, request
+    sums = chunk.GetBlockSums(CHUNK, 1)
+    is_refused = await guarded.ask(speaker, sums) in NOT_FOR_IT
+    assert shown["GetBlockSums"][column] == ("no" if is_refused else "yes")
+    assert {type(one) for one in (*guarded.requests(), *of_leader, sums)} == AT_CHUNKSERVERS
+
+
+async def test_a_capability_is_for_one_chunk_and_one_right(guarded):
+    assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 5
+    for request in guarded.requests(KEY, OTHER):
+        assert await guarded.ask(LAPTOP, request) is Code.NO_CAPABILITY
+    to_read = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY, write=False)]
+    assert to_read == [Code.NO_CAPABILITY, "done", "done", Code.NO_CAPABILITY, "done"]
+
+
+async def test_a_capability_is_valid_until_the_keys_are_changed_twice(guarded):
+    (leader,) = guarded.house.metaserver.peers.values()
+    by_old, by_new = guarded.requests(OLD_KEY)[0], guarded.requests(NEW_KEY)[0]
+    assert await guarded.ask(LAPTOP, by_old) == "done"
+    assert await guarded.ask(LAPTOP, by_new) is Code.NO_CAPABILITY
+    await leader.call(chunk.SetKeys(chunk.Keys([NEW_KEY, KEY], [])))
+    assert await guarded.ask(LAPTOP, by_old) is Code.NO_CAPABILITY
+    assert await guarded.ask(LAPTOP, by_new) == "done"
+
+
+def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
+    """Meanwhile the machine may have lost its access."""
+    request = chunk.ReadChunk(CHUNK, 1, 0, 5, capability(KEY, CHUNK, write=False))
+    incoming = SimpleNamespace(peer=SimpleNamespace(speaker=LAPTOP), request=request)
+
+    async def wait():
+        check = CapabilityCheck()
+        served = []
+        handle = check.handling(served.append)
+        check.told(chunk.Keys([KEY], []))
+        await trio.sleep(SESSION_LEASE_MS / 1000 - 1)
+        handle(incoming)
+        await trio.sleep(2)
+        with pytest.raises(TideError, match="has not heard from the leader"):
+            handle(incoming)
+        check.still_valid()
+        handle(incoming)
+        assert served == [incoming, incoming]
+
+    trio.run(wait, clock=MockClock(autojump_threshold=0))
+
+
+async def test_nobody_gets_in_before_the_leader_was_heard():
+    """It is told to ask again, and not that it has no access."""
+    incoming = SimpleNamespace(peer=SimpleNamespace(speaker=LAPTOP), request=chunk.SyncChunk(1, 1))
+    check = CapabilityCheck()
+    served = []
+    handle = check.handling(served.append)
+    with pytest.raises(TideError, match="has not heard from the leader"):
+        handle(incoming)
+    assert check.access(LAPTOP) is not None
+    check.told(None)
+    with pytest.raises(TideError, match="no keys"):
+        handle(incoming)
+    assert served == []

@@ -1,0 +1,142 @@
+"""A client on the same machine reads the files of chunks by itself, and never what is outdated."""
+
+import random
+from types import SimpleNamespace
+
+import pytest
+import trio
+from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.connection_pool import Connections
+from tidefs.client.servers.counters import Counters
+from tidefs.client.servers.local_chunks import LocalChunks
+from tidefs.fs.chunk_blocks import BLOCK_BYTES
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.chunk import ChunkFile
+from tidefs.fs.messages.places import ChunkPlace
+from tidefs.fs.ports import Ports
+from tidefs.fs.ports.disk_real import RealDisk
+from tidefs.fs.ports.network_real import RealNetwork
+from tidefs.fs.ports.randomness import RealRandomness
+from tidefs.tests.depth import deep
+from tidefs.tests.patient_clock import PatientClock
+
+LENGTH = 5 * BLOCK_BYTES + 100
+HANDLE = 7
+
+
+class Metaservers:
+    """As far as a client of the chunkservers needs them."""
+
+    session = 5
+
+    def __init__(self):
+        self.counters = Counters()
+
+
+class Reader:
+    """A client, and what the chunk must have."""
+
+    def __init__(self, house, disk="/"):
+        self.meta = Metaservers()
+        ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(disk)), RealNetwork())
+        connections = Connections(ports, "here", "test", house.nursery)
+        self.client = ChunkClient(ports, self.meta, connections, "here")
+        self.place = ChunkPlace(0, HANDLE, 1, [server.place for server in house.servers], True)
+        self.model = bytearray(LENGTH)
+        self.version = 1
+
+    async def write(self, offset, data, *, sync):
+        await self.client.write(self.place, offset, [data], sync=sync)
+        self.place = ChunkPlace(0, HANDLE, 1, self.place.replicas, False)
+        self.model[offset : offset + len(data)] = data
+
+    async def check(self, offset, length):
+        coming = self.client.start_read(self.place, offset, length, self.version)
+        found = await (coming or self.client.read(self.place, offset, length))
+        assert b"".join(found) == bytes(self.model[offset : offset + length])
+
+    def asked(self, name):
+        return self.meta.counters.round_trips[name]
+
+
+@pytest.fixture
+async def reader(open_house):
+    async with open_house(2) as house:
+        found = Reader(house)
+        await found.write(0, random.Random(1).randbytes(LENGTH), sync=True)
+        yield found
+
+
+async def read_until_local(reader):
+    """Some reads, until one needs no server."""
+    with trio.fail_after(60):
+        while True:
+            before = reader.asked("ReadChunk")
+            await reader.check(100, 5000)
+            if reader.asked("ReadChunk") == before:
+                return
+
+
+async def test_a_chunk_that_is_read_again_and_again_needs_no_server(reader):
+    await read_until_local(reader)
+    before = reader.asked("ReadChunk")
+    for offset in range(0, LENGTH, 10_000):
+        await reader.check(offset, min(20_000, LENGTH - offset))
+    assert reader.asked("ReadChunk") == before
+
+
+@pytest.mark.parametrize("seed", range(deep(5)))
+async def test_what_was_written_is_read_whoever_reads_it(reader, seed):
+    chance = random.Random(seed)
+    for _ in range(150):
+        offset = chance.randrange(LENGTH)
+        length = min(chance.choice((1, 4096, BLOCK_BYTES, LENGTH)), LENGTH - offset)
+        if chance.randrange(8):
+            await reader.check(offset, length)
+        else:
+            await reader.write(offset, chance.randbytes(length), sync=chance.random() < 0.5)
+    await read_until_local(reader)
+
+
+async def test_another_version_of_the_file_is_asked_for_anew(reader):
+    await read_until_local(reader)
+    before = reader.asked("ReadChunk")
+    reader.version += 1
+    await reader.check(0, 10)
+    assert reader.asked("ReadChunk") == before + 1
+
+
+async def test_damage_is_found_and_left_to_the_servers(reader, tmp_path):
+    """Another replica has the bytes."""
+    await read_until_local(reader)
+    (path,) = tmp_path.glob(f"chunk-{HANDLE % 2}/chunks/*/{HANDLE:016x}")
+    with path.open("r+b") as file:
+        file.seek(BLOCK_BYTES + 150)
+        byte = file.read(1)[0]
+        file.seek(BLOCK_BYTES + 150)
+        file.write(bytes([byte ^ 1]))
+    with pytest.raises(TideError) as found:
+        await reader.check(100, 5000)
+    assert found.value.code is Code.BAD_CHECKSUM
+    whole = await reader.client.read(reader.place, 100, 5000)
+    assert b"".join(whole) == bytes(reader.model[100:5100])
+
+
+@pytest.mark.parametrize("path", ["chunks/07/{}", "/data/../chunks/07/{}", "/etc/passwd", ""])
+def test_only_chunk_files_are_opened(path):
+    opened = []
+    chunks = LocalChunks(SimpleNamespace(open=opened.append))
+    chunks.found(HANDLE, 1, ChunkFile(path.format(f"{HANDLE:016x}"), 0, 10), b"")
+    assert opened == []
+    assert chunks.read(HANDLE, 1, 0, 10) is None
+
+
+async def test_who_cannot_open_the_file_asks_the_server(open_house, tmp_path):
+    """As a client in a container, which has the name of the machine and another disk."""
+    async with open_house(1) as house:
+        reader = Reader(house, disk=tmp_path / "elsewhere")
+        await reader.write(0, random.Random(1).randbytes(LENGTH), sync=True)
+        for number in range(1, 50):
+            await reader.check(100, 5000)
+            assert reader.asked("ReadChunk") == number
+        assert reader.asked("LocateChunk") > 0

@@ -1,0 +1,52 @@
+"""Which writes a chunkserver takes while snapshots are made."""
+
+import pytest
+import trio
+from tidefs.chunkserver.write_floor import FLOOR, load_write_floor
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import SESSION_LEASE_MS
+from tidefs.tests.metaserver.fake_disk import FakeDisk
+from trio.testing import MockClock
+
+
+def refused(floor, version):
+    with pytest.raises(TideError) as caught:
+        floor.check(7, version)
+    return caught.value.code
+
+
+async def test_what_was_granted_before_a_snapshot_is_refused_also_after_a_restart():
+    disk = FakeDisk()
+    floor = await load_write_floor(disk)
+    floor.check(7, 1)
+    await floor.set(5)
+    floor.heard()
+    await floor.set(3)  # of a leader that did not know of the last one
+    assert refused(floor, 5) is Code.STALE_VERSION
+    floor.check(7, 6)
+
+    again = await load_write_floor(disk)
+    assert refused(again, 5) is Code.STALE_VERSION
+    assert refused(again, 6) is Code.UNAVAILABLE
+    again.heard()
+    again.check(7, 6)
+
+
+def test_without_the_leader_nothing_is_written_for_longer_than_a_lease():
+    async def wait():
+        floor = await load_write_floor(FakeDisk())
+        await floor.set(0)  # no snapshot yet: the next one may be the first
+        floor.heard()
+        await trio.sleep(SESSION_LEASE_MS / 1000)
+        floor.check(7, 1)
+        await trio.sleep(1)
+        assert refused(floor, 1) is Code.UNAVAILABLE
+
+    trio.run(wait, clock=MockClock(autojump_threshold=0))
+
+
+async def test_a_damaged_floor_ends_the_start():
+    disk = FakeDisk()
+    disk.open(FLOOR, create=True).write(0, [b"five"])
+    with pytest.raises(TideError, match="holds b'five', not a number"):
+        await load_write_floor(disk)

@@ -1,0 +1,88 @@
+"""A new file got its name on the servers, and the answer was lost. It is the same file later."""
+
+import pytest
+from tidefs.client.reintegration.batch import Batches
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import Link
+from tidefs.tests.client.conftest import FakeMeta
+
+
+@pytest.fixture
+def lost(monkeypatch):
+    """What happens right after the next new name, of which the answer is lost."""
+    actions, exchange = [], FakeMeta.exchange
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        reply = await exchange(self, request, payload, session=session)
+        if isinstance(request, Link) and actions:
+            await actions.pop()()
+            raise TideError(Code.NOT_CACHED, "the answer is lost")
+        return reply
+
+    async def nothing(self, is_due):
+        return 0
+
+    monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+    monkeypatch.setattr(Batches, "send", nothing)
+    return actions
+
+
+async def test_it_was_removed_here_since(autojump_clock, two, lost):
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/f", b"anna")
+
+        async def remove():
+            await anna.remove("/f")
+
+        lost.append(remove)
+        await anna.come_back()
+        assert not lost
+        assert await anna.tree() == await bert.tree() == {}
+        assert not anna.conflicts()
+
+
+async def test_it_was_changed_here_since(autojump_clock, two, lost):
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/f", b"anna")
+
+        async def write():
+            await anna.put("/f", b"newer")
+
+        lost.append(write)
+        await anna.come_back()
+        assert not lost
+        assert await anna.tree() == await bert.tree() == {"/f": b"newer"}
+        assert not anna.conflicts()
+
+
+async def test_others_have_changed_it_since(autojump_clock, two, lost):
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/f", b"anna\n")
+
+        async def write():
+            await bert.put("/f", b"anna\nbert\n")
+
+        lost.append(write)
+        await anna.come_back()
+        assert not lost
+        assert await anna.tree() == await bert.tree()
+        assert (await bert.tree(), anna.conflicts()) == ({"/f": b"anna\nbert\n"}, [])
+
+
+@pytest.mark.parametrize("before", range(1, 5))
+async def test_bytes_of_a_later_absence_are_not_taken_for_sent(autojump_clock, two, before):
+    """Data versions of this machine begin anew when the servers have everything."""
+    async with two() as (anna, bert):
+        await anna.leave()
+        for number in range(before):
+            await anna.put("/f", b"%d" % number)
+        await anna.come_back()
+        await bert.tree()
+        await anna.leave()
+        await anna.put("/f", b"anna")
+        await bert.put("/f", b"bert")
+        await anna.come_back()
+        assert sorted((await bert.tree()).values()) == [b"anna", b"bert"]

@@ -1,0 +1,52 @@
+"""What is read while changes wait to be sent."""
+
+import trio
+from tidefs.client.disconnected.connectivity import Order, State
+from tidefs.client.reintegration.batch import Batches
+from tidefs.client.vfs.interface import NewAttributes
+from tidefs.fs.messages.meta import GetLayout
+from tidefs.tests.client.conftest import FakeMeta
+
+F = "/f"
+OLD, NEW = b"1" * 50_000, b"2" * 60_000
+
+
+async def test_a_file_that_others_have_written_is_asked_for_now_and_then(
+    autojump_clock, two, monkeypatch
+):
+    """Its attributes were changed here, and the servers do not know that yet."""
+    asked, may_send = [], trio.Event()
+    exchange, send = FakeMeta.exchange, Batches.send
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if isinstance(request, GetLayout):
+            asked.append(request)
+            assert len(asked) < 1_000, "again and again"
+        return await exchange(self, request, payload, session=session)
+
+    async def sent_later(self, is_due):
+        await may_send.wait()
+        return await send(self, is_due)
+
+    monkeypatch.setattr(Batches, "send", sent_later)
+    monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+    async with two() as (anna, bert):
+        await anna.put(F, OLD)
+        await anna.leave()
+        for mode in range(0o600, 0o620):
+            await anna.user.change((b"f",), NewAttributes(mode=mode))
+        await bert.put(F, NEW)
+        anna.containers.clear()
+        anna.servers.connectivity.order = Order.NONE
+        while anna.servers.state is not State.REINTEGRATING:
+            await anna.servers.changed.wait()
+        found = []
+
+        async def read():
+            found.append(await anna.get(F))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read)
+            await trio.sleep(2)
+            may_send.set()
+        assert found == [NEW]

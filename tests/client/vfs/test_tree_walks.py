@@ -1,0 +1,68 @@
+"""Programs that walk through a tree find the next listings here already."""
+
+from tidefs.client.vfs.interface import Caller
+from tidefs.client.vfs.tree_walks import AHEAD_MAX
+from tidefs.fs.attributes import Kind
+
+from .test_promises import names
+
+ME = Caller(1000, 1000, 1, 0o022)
+ROOT = 1
+WIDE = 2 * AHEAD_MAX
+
+
+async def list_all(mount, inode):
+    """The directories in one, by name."""
+    handle = (await mount.opendir(inode)).handle
+    found, cookie = {}, 0
+    while entries := await mount.readdir(handle, cookie):
+        found |= {one.name: one.attributes.inode for one, _ in entries}
+        cookie = entries[-1][0].cookie
+        assert all(one.attributes.kind is Kind.DIRECTORY for one, _ in entries)
+    await mount.releasedir(handle)
+    return found
+
+
+async def make_tree(mount):
+    """Many directories side by side, each with one in it."""
+    top = (await mount.mkdir(ROOT, b"top", 0o755, ME)).attributes.inode
+    for at in range(WIDE):
+        inode = (await mount.mkdir(top, b"%d" % at, 0o755, ME)).attributes.inode
+        await mount.mkdir(inode, b"in %d" % at, 0o755, ME)
+    return top
+
+
+async def test_the_next_ones_are_fetched_ahead(autojump_clock, cluster, on):
+    async with on("nfs", "strict") as (first, second):
+        top = await make_tree(first)
+        assert list(await list_all(second, ROOT)) == [b"top"]
+        names(cluster)
+        found = await list_all(second, top)
+        assert list(found) == [b"%d" % at for at in range(WIDE)]
+        asked = names(cluster)
+        for at, inode in enumerate(found.values()):
+            assert list(await list_all(second, inode)) == [b"in %d" % at]
+            if not at:
+                asked += names(cluster)
+                assert asked.count("ReadDirectory") > AHEAD_MAX
+        asked += names(cluster)
+        assert asked.count("ReadDirectory") == 1 + WIDE, "none of them twice"
+
+
+async def test_who_lists_one_directory_gets_that_one(autojump_clock, cluster, on):
+    async with on("nfs", "strict") as (first, second):
+        top = await make_tree(first)
+        await second.lookup(ROOT, b"top")
+        names(cluster)
+        await list_all(second, top)
+        assert names(cluster).count("ReadDirectory") == 1
+
+
+async def test_what_others_change_meanwhile_is_seen(autojump_clock, cluster, on):
+    async with on("nfs", "strict") as (first, second):
+        top = await make_tree(first)
+        await list_all(second, ROOT)
+        found = await list_all(second, top)
+        await list_all(second, found[b"0"])
+        await first.mkdir(found[b"1"], b"new", 0o755, ME)
+        assert list(await list_all(second, found[b"1"])) == [b"in 1", b"new"]

@@ -1,0 +1,74 @@
+"""``tidefs access`` on a cluster whose servers do not run: what it does, says and refuses."""
+
+import re
+
+import pytest
+from click.testing import CliRunner
+from tidefs.deploy.cli import tidefs
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """That of a cluster with ports."""
+    folder = make_folder(tmp_path / "cluster")
+    open_or_create(folder, EMBEDDED._replace(tcp=True))
+    return folder
+
+
+def run(*words, code=Exit.OK):
+    """The output of ``tidefs access``."""
+    done = CliRunner().invoke(tidefs, ["access", *map(str, words)])
+    assert done.exit_code == code, done.output
+    return done.output
+
+
+def test_a_machine_is_let_in_for_some_time_and_removed(folder):
+    assert "everybody who can reach the ports" in run("list", folder)
+    assert "close them first" in run("add", folder, "laptop", code=Exit.WRONG)
+    assert "--address HOST" in run("enable", folder)
+    said = run("enable", folder, "--address", "127.0.0.5")
+    assert f"tidefs access add {folder} NAME" in said
+    assert "already" in run("enable", folder)
+    file = read(folder)
+    assert (file.version, file.secured, file.address) == (3, True, "127.0.0.5")
+    assert not (folder / "access" / "authority.key").stat().st_mode & 0o077
+
+    assert "no other machine" in run("list", folder)
+    said = run("add", folder, "laptop", "--for", "30d")
+    port = file.members[0].port
+    assert re.search(rf"tidefs mount [a-z2-7]{{40}}@127\.0\.0\.5:{port} MOUNTPOINT", said)
+    run("add", folder, "office")
+    assert re.search(r"laptop +has not used its token; until 20\d\d-", run("list", folder))
+    assert "until it is removed" in run("list", folder)
+    assert "1 machine has no access any more" in run("remove", folder, "laptop")
+    said = run("remove", folder, "laptop", code=Exit.WRONG)
+    assert "laptop: no such machine; there are: office" in said
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "said"),
+    [
+        (["../x"], Exit.CONFIG, "letters, digits"),
+        (["laptop", "--for", "soon"], Exit.USAGE, "such as 12h or 30d"),
+        (["laptop", "--for", "0d"], Exit.USAGE, "such as 12h or 30d"),
+    ],
+)
+def test_what_cannot_be_is_refused_in_words(folder, words, code, said):
+    run("enable", folder)
+    assert said in run("add", folder, *words, code=code)
+    assert "no other machine" in run("list", folder)
+
+
+def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
+    folder = make_folder(tmp_path / "cluster")
+    open_or_create(folder, EMBEDDED)
+    run("enable", folder)
+    assert "has no ports" in run("add", folder, "laptop", code=Exit.WRONG)
+    assert "no other machine" in run("list", folder)
+
+
+def test_there_must_be_a_cluster(tmp_path):
+    assert "there is no cluster" in run("list", tmp_path, code=Exit.FOREIGN)

@@ -1,0 +1,89 @@
+"""A cluster whose chunkservers are in racks, on one machine: racks are switched off and on."""
+
+import contextlib
+import json
+import os
+import signal
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.cluster_file import read, write
+from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.fs.messages.hello import CHUNKSERVER
+
+ENDS_MS = 10_000
+
+
+class Racks:
+    """The chunkservers of a cluster in a folder; ``command`` runs ``tidefs``."""
+
+    def __init__(self, folder: Path, command) -> None:
+        self.folder = folder
+        self._command = command
+
+    def build(self, racks: Sequence[str], metaservers: int = 1, **settings: str) -> None:
+        """Make the cluster, with a chunkserver in each of these. ``settings``: of chunkservers."""
+        shape = ["--metaservers", metaservers, "--chunkservers", len(racks), "--replicas", 3]
+        self._command("up", self.folder, *shape)
+        self._command("down", self.folder)
+        file = read(self.folder)
+        for member, rack in zip(file.of(CHUNKSERVER), racks, strict=True):
+            member.labels.append(f"rack={rack}")
+        file.chunkserver.update(settings)
+        write(self.folder, file)
+        self._command("up", self.folder)
+
+    def of_members(self) -> dict[str, str]:
+        """The rack of each chunkserver, by name."""
+        return {one.name: one.labels[0] for one in read(self.folder).of(CHUNKSERVER)}
+
+    def switch_off(self, rack: str) -> None:
+        """kill -9 all servers of a rack at the same time."""
+        running = open_cluster(self.folder).running()
+        pids = [
+            running[name] for name, label in self.of_members().items() if label == f"rack={rack}"
+        ]
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+        for pid in pids:
+            wait_for_end([pid], ENDS_MS)
+
+    def switch_on(self) -> None:
+        """Start what does not run."""
+        self._command("up", self.folder)
+
+    def copies(self) -> dict[str, list[str]]:
+        """For each chunk the racks of its copies, from the disks."""
+        found = defaultdict(list)
+        for name, label in self.of_members().items():
+            for path in (self.folder / name / "data" / "chunks").glob("*/*"):
+                found[path.name].append(label)
+        return found
+
+    def have_three_copies_without(self, rack: str) -> bool:
+        """Whether the copies that were lost with a rack are replaced."""
+        found = self.copies().values()
+        return all(sum(label != f"rack={rack}" for label in labels) >= 3 for labels in found)
+
+    def status(self) -> dict[str, object]:
+        """``tidefs status --json``."""
+        return json.loads(self._command("status", self.folder, "--json", check=False).stdout)
+
+    def are_apart(self) -> bool:
+        """Whether each chunk has three copies, each in another rack, and nothing is wrong."""
+        status = self.status()
+        copies = self.copies()
+        return (
+            bool(copies)
+            and all(len(racks) == len(set(racks)) == 3 for racks in copies.values())
+            and not status["problems"]
+        )
+
+    def chunks_on(self, name: str) -> int:
+        """How many chunks a server has."""
+        with contextlib.suppress(StopIteration):
+            listed = json.loads(self._command("chunkserver", "list", self.folder, "--json").stdout)
+            return next(one["chunks"] for one in listed["chunkservers"] if one["name"] == name)
+        return 0

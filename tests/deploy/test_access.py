@@ -1,0 +1,84 @@
+"""A laptop gets access to a cluster on another machine, works, and loses it. Both are network
+namespaces, and all that is done with TideFS are `tidefs` commands."""
+
+import os
+import re
+import shutil
+import subprocess
+import time
+
+import pytest
+from tidefs.deploy.admin.group_view import LEADER_TIMEOUT_MS
+from tidefs.deploy.exits import Exit
+from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.deploy.machines import Machine, fails
+from tidefs.tests.namespaces import Net
+
+pytestmark = pytest.mark.timeout(400)
+
+ENDS_WITHIN_S = 13
+"""A lease and a second."""
+
+
+@pytest.fixture
+def machines(tmp_path, stage):
+    if os.geteuid() or not shutil.which("ip"):
+        pytest.skip("needs root and iproute2")
+    with Net(["server", "laptop"]) as net:
+        server, laptop = (Machine(net, name, stage) for name in ("server", "laptop"))
+        yield server, laptop
+        for point in (laptop.folder / "files", server.folder / "files"):
+            subprocess.run([*TIDEFS, "umount", point], capture_output=True, check=False)
+        server.tidefs("down", server.folder / "cluster", "--force", check=False)
+
+
+def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
+    server, laptop = machines
+    cluster, here, there = server.folder / "cluster", *(one.folder / "files" for one in machines)
+    here.mkdir()
+    there.mkdir()
+    server.tidefs("up", cluster, "--metaservers", 3, "--chunkservers", 2, "--replicas", 2)
+    server.tidefs("mount", cluster, here)
+    (here / "before").write_text("open")
+    refused = server.tidefs("access", "add", cluster, "laptop", check=False)
+    assert refused.returncode == Exit.WRONG
+    assert "close them first" in refused.stderr
+
+    address = server.net.address("server")
+    server.tidefs("access", "enable", cluster, "--address", address)
+    assert (here / "before").read_text() == "open"
+    said = server.tidefs("access", "add", cluster, "laptop").stdout
+    source = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
+    token, _, plain = source.partition("@")
+
+    began = time.monotonic()
+    refused = laptop.tidefs("mount", plain, there, check=False)
+    assert "ask for a token" in refused.stderr
+    assert time.monotonic() - began < LEADER_TIMEOUT_MS / 1000, "at once"
+    wrong = ("a" if token[0] != "a" else "b") + token[1:]
+    refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)
+    assert refused.returncode == Exit.LACKING
+    assert "this token was used already, or taken back" in refused.stderr
+
+    laptop.tidefs("mount", source, there)
+    assert (there / "before").read_text() == "open"
+    data = os.urandom(3_000_000)
+    (there / "large").write_bytes(data)
+    assert (here / "large").read_bytes() == data
+    refused = laptop.tidefs("mount", source, there, check=False)
+    assert "used already" in refused.stderr
+    laptop.tidefs("umount", there)
+    laptop.tidefs("mount", plain, there, "-o", "soft,timeout=1s")
+
+    with (there / "log").open("wb", buffering=0) as log:
+        log.write(b"synced")
+        os.fsync(log.fileno())
+        server.tidefs("access", "remove", cluster, "laptop")
+        began = time.monotonic()
+        wait_until(lambda: fails(lambda: (log.write(b"."), os.fsync(log.fileno()))))
+    wait_until(lambda: fails(lambda: list(there.iterdir())))
+    assert time.monotonic() - began < ENDS_WITHIN_S
+    assert fails((there / "large").read_bytes)
+    assert (here / "log").read_bytes().startswith(b"synced")
+    refused = laptop.tidefs("status", plain, check=False)
+    assert "this machine has no access any more" in refused.stdout + refused.stderr

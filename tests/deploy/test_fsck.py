@@ -1,0 +1,358 @@
+"""`tidefs fsck` on clusters of real processes."""
+
+import json
+import os
+import random
+import signal
+import subprocess
+import threading
+from hashlib import sha256
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.fs.chunk_blocks import BLOCK_BYTES
+from tidefs.fs.limits import MIB
+from tidefs.metaserver.state import keys
+from tidefs.metaserver.state.tables.catalog import Tables
+from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.tests.conftest import TIDEFS, LiveCluster
+from tidefs.tests.released.source import LAST_RELEASE, unpack
+
+pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
+
+FILES = 5
+FILE_BYTES = 16 * MIB + 5
+FLIPS = 1_000
+
+
+def fsck(cluster, *options):
+    """Its exit code and its report."""
+    done = cluster.call("fsck", cluster.folder, "--json", *options, check=False)
+    return done.returncode, json.loads(done.stdout)
+
+
+def kill(pid):
+    """kill -9, and wait until it is gone."""
+    os.kill(pid, signal.SIGKILL)
+    wait_for_end([pid], 10_000)
+
+
+class Reader:
+    """Reads all files again and again. ``paused`` is held by whoever wants a moment without it."""
+
+    def __init__(self, point, contents):
+        self.point = point
+        self.wanted = {name: sha256(content).digest() for name, content in contents.items()}
+        self.paused = threading.Lock()
+        self.rounds = 0
+        self.wrong = []
+        self._is_over = False
+        self._thread = threading.Thread(target=self._read)
+
+    def __enter__(self):
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._is_over = True
+        self._thread.join()
+
+    def _read(self):
+        while not self._is_over:
+            for name, wanted in self.wanted.items():
+                with self.paused:
+                    try:
+                        found = sha256((self.point / name).read_bytes()).digest()
+                    except OSError as error:
+                        found = error
+                if found != wanted:
+                    self.wrong.append((name, found))
+            self.rounds += 1
+
+
+def flip(path, offset, bit=0):
+    """One bit of a file."""
+    with path.open("r+b") as file:
+        file.seek(offset)
+        byte = file.read(1)[0]
+        file.seek(offset)
+        file.write(bytes([byte ^ 1 << bit]))
+
+
+def flip_bits(folder, count):
+    """One bit in each of so many blocks, of one copy each."""
+    chance = random.Random(5)
+    copies = {}
+    for path in sorted(folder.glob("chunk-*/data/chunks/*/*")):
+        copies.setdefault(path.name, []).append(path)
+    blocks = [
+        (paths, start)
+        for paths in copies.values()
+        for start in range(BLOCK_BYTES, paths[0].stat().st_size, BLOCK_BYTES)
+    ]
+    for paths, start in chance.sample(blocks, count):
+        path = chance.choice(paths)
+        length = min(BLOCK_BYTES, path.stat().st_size - start)
+        flip(path, start + chance.randrange(length), bit=chance.randrange(8))
+
+
+def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
+    cluster = make_cluster(chunkservers=3, replicas=3)
+    point = cluster.mount()
+    (point / "file").write_bytes(b"x" * MIB)
+    cluster.umount(point)
+    assert fsck(cluster) == (Exit.OK, fsck(cluster)[1])
+    kill(cluster.pids()["chunk-2"])
+    wait_until(lambda: "chunk-2" not in cluster.pids())
+    code, report = fsck(cluster, "--read")
+    assert (code, report["findings"], report["healthy"]) == (Exit.PARTLY, [], False)
+    (skipped,) = report["skipped"]
+    assert skipped["thing"] == "chunk-2"
+    assert "start it" in skipped["reason"]
+    said = cluster.call("fsck", cluster.folder, check=False).stdout
+    assert "not everything was looked at" in said
+    assert "not looked at: chunk-2: it is down" in said
+    kill(cluster.pids()["meta-1"])
+    done = cluster.call("fsck", cluster.folder, check=False)
+    assert done.returncode == Exit.UNREACHABLE
+    assert done.stderr.startswith("tidefs: ")
+    cluster.up()
+    wait_until(lambda: fsck(cluster)[0] == Exit.OK)
+
+
+def test_there_is_no_such_cluster(stage, tidefs_command):
+    done = tidefs_command("fsck", stage / "nothing", check=False)
+    assert done.returncode == Exit.FOREIGN
+    assert "nothing" in done.stderr
+    assert tidefs_command("fsck", "", check=False).returncode == Exit.USAGE
+
+
+def damage(folder):
+    """Wrong counters, links and names in the state of a metaserver that does not run."""
+    kv = LmdbKeyValue(str(folder / "data/working/database"))
+    tables = Tables(kv)
+    directory, file = (
+        tables.inodes.require(tables.names.resolve(1, name)) for name in (b"dir", b"one")
+    )
+    directory.size, directory.links = 7, 9
+    tables.inodes.put(directory)
+    file.links, file.stored_bytes = 5, 1
+    tables.inodes.put(file)
+    kv.delete(keys.named(keys.DENTRY, 1, b"two"))
+    kv.delete(keys.paired(keys.LISTING, directory.number, 3))
+    tables.totals.inodes += 3
+    tables.put_totals()
+    kv.commit()
+    kv.close()
+
+
+def test_wrong_counters_links_and_names(make_cluster, wait_until):
+    """They are the same on all members, and are corrected on all."""
+    cluster = make_cluster(metaservers=3)
+    point = cluster.mount()
+    for name in ("one", "two"):
+        (point / name).write_text(name)
+    (point / "dir" / "below").mkdir(parents=True)
+    cluster.umount(point)
+    assert fsck(cluster)[0] == Exit.OK
+    cluster.down()
+    for folder in sorted(cluster.folder.glob("meta-*")):
+        damage(folder)
+    cluster.up()
+    code, report = fsck(cluster)
+    things = {one["thing"] for one in report["findings"]}
+    assert code == Exit.WRONG
+    assert {"counters", "listing of directory 1"} <= things, report["findings"]
+    assert all("--repair" in one["remedy"] for one in report["findings"])
+    code, report = fsck(cluster, "--repair")
+    assert code == Exit.OK, report
+    assert things <= {one["thing"] for one in report["findings"] if one["repaired"]}
+    assert fsck(cluster)[1]["findings"] == []
+    wait_until(
+        lambda: (
+            cluster.call("cluster", "status", "--verify", cluster.folder, check=False).returncode
+            == 0
+        )
+    )
+    point = cluster.mount()
+    assert {path.name for path in point.iterdir()} == {"dir", "one", "two"}
+    assert (point / "two").read_text() == "two"
+    assert (point / "one").stat().st_nlink == 1
+    assert (point / "dir").stat().st_nlink == 3
+    cluster.umount(point)
+
+
+def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
+    cluster = make_cluster(metaservers=3)
+    point = cluster.mount()
+    (point / "dir").mkdir()
+    (point / "one").write_text("one")
+    (point / "two").write_text("two")
+    cluster.umount(point)
+    follower = next(
+        one["name"]
+        for one in cluster.healthy()["servers"]
+        if one["role"] == "metaserver" and one["state"] == "follower"
+    )
+    kill(cluster.pids()[follower])
+    code, report = fsck(cluster)
+    assert (code, report["findings"]) == (Exit.PARTLY, [])
+    assert [one["thing"] for one in report["skipped"]] == [f"the state of {follower}"]
+    damage(cluster.folder / follower)
+    cluster.up()
+
+    def is_back():
+        return fsck(cluster, "--repair")[0] == Exit.WRONG
+
+    wait_until(is_back)
+    code, report = fsck(cluster)
+    assert report["findings"]
+    assert all(one["thing"].endswith(f" on {follower}") for one in report["findings"]), report
+    assert all("cluster replace" in one["remedy"] for one in report["findings"])
+
+
+class Workload:
+    """Changes names, links, sizes and bytes all the time."""
+
+    def __init__(self, point):
+        self.point = point
+        self.rounds = 0
+        self._is_over = False
+        self._threads = [threading.Thread(target=self._work, args=[number]) for number in range(3)]
+
+    def __enter__(self):
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._is_over = True
+        for thread in self._threads:
+            thread.join()
+
+    def _work(self, number):
+        own, shared = self.point / f"own-{number}", self.point / "shared"
+        own.mkdir()
+        shared.mkdir(exist_ok=True)
+        while not self._is_over:
+            below = own / "below"
+            below.mkdir()
+            for name in "abcdef":
+                (own / name).write_bytes(name.encode() * (MIB if name == "a" else 100))
+            os.link(own / "b", shared / f"link-{number}")
+            os.truncate(own / "a", 1_000)
+            (own / "c").rename(below / "c")
+            below.rename(shared / f"moved-{number}")
+            for path in [*own.iterdir(), shared / f"moved-{number}" / "c"]:
+                path.unlink()
+            (shared / f"link-{number}").unlink()
+            (shared / f"moved-{number}").rmdir()
+            self.rounds += 1
+
+
+def test_nothing_is_wrong_while_files_are_changed(make_cluster):
+    cluster = make_cluster(chunkservers=3, replicas=3)
+    with Workload(cluster.mount()) as workload:
+        for number in range(6):
+            before = workload.rounds
+            code, report = fsck(cluster, *["--read"] * (number % 2))
+            assert (code, report["findings"], report["skipped"]) == (Exit.OK, [], [])
+            assert workload.rounds > before
+    cluster.umount(workload.point)
+
+
+def test_bytes_that_are_lost(make_cluster):
+    """All copies have the same damaged block. They are kept until the file is written again."""
+    cluster = make_cluster(chunkservers=2, replicas=2)
+    content = random.Random(6).randbytes(MIB)
+    point = cluster.mount()
+    (point / "file").write_bytes(content)
+    cluster.umount(point)
+    cluster.down()
+    cluster.up()
+    for path in cluster.folder.glob("chunk-*/data/chunks/*/*"):
+        flip(path, 3 * BLOCK_BYTES)
+    code, report = fsck(cluster, "--read", "--repair")
+    assert (code, report["damaged_blocks"], report["repaired_blocks"]) == (Exit.WRONG, 2, 0)
+    for one in report["findings"]:
+        assert "/file" in one["thing"]
+        assert "its bytes are lost" in one["reason"]
+        assert "backup" in one["remedy"]
+    point = cluster.mount("mnt", "--mode", "uncached")
+    with (point / "file").open("rb") as file:
+        assert file.read(2 * BLOCK_BYTES) == content[: 2 * BLOCK_BYTES], "the rest can be read"
+    (point / "file").write_bytes(content)
+    cluster.umount(point)
+    code, report = fsck(cluster, "--read", "--repair")
+    assert (code, report["damaged_blocks"]) == (Exit.OK, 0), report
+
+
+@pytest.mark.slow
+def test_the_leader_changes_meanwhile(make_cluster):
+    """The check begins again where it has to, and finds nothing wrong."""
+    cluster = make_cluster(metaservers=3, chunkservers=3, replicas=3)
+    with Workload(cluster.mount()) as workload:
+        for _ in range(3):
+            command = [*TIDEFS, "fsck", cluster.folder, "--read", "--json"]
+            running = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+            cluster.call("cluster", "transfer", cluster.folder)
+            out, _ = running.communicate()
+            report = json.loads(out)
+            assert (running.returncode, report["findings"]) == (Exit.OK, []), report
+    cluster.umount(workload.point)
+
+
+@pytest.mark.slow
+def test_a_thousand_flipped_bits(make_cluster):
+    """They are found and repaired while somebody reads, who never gets a wrong byte."""
+    cluster = make_cluster(chunkservers=3, replicas=3)
+    chance = random.Random(4)
+    contents = {f"file-{number}": chance.randbytes(FILE_BYTES) for number in range(FILES)}
+    point = cluster.mount()
+    for name, content in contents.items():
+        (point / name).write_bytes(content)
+    cluster.umount(point)
+    cluster.down()  # everything is in the chunk files then
+    cluster.up()
+    point = cluster.mount("mnt", "--mode", "uncached")
+    assert fsck(cluster, "--read")[0] == Exit.OK
+    with Reader(point, contents) as reader:
+        with reader.paused:
+            flip_bits(cluster.folder, FLIPS)
+            command = [*TIDEFS, "fsck", cluster.folder, "--read", "--repair", "--json"]
+            running = subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            )
+            assert "read all their chunks" in running.stderr.readline()
+        before = reader.rounds
+        out, _ = running.communicate()
+        report = json.loads(out)
+        assert report["damaged_blocks"] == FLIPS
+        assert report["repaired_blocks"] == FLIPS, report
+        assert running.returncode == Exit.OK, report
+        assert reader.rounds > before
+        code, report = fsck(cluster, "--read")
+        assert (code, report["findings"], report["skipped"]) == (Exit.OK, [], [])
+    assert reader.wrong == []
+    cluster.umount(point)
+
+
+@pytest.mark.slow
+def test_servers_of_the_last_release(stage, tmp_path, wait_until):
+    """What they cannot do is said in words."""
+    release = unpack(LAST_RELEASE, tmp_path / "release")
+    old = LiveCluster(stage / "cluster", release)
+    old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
+    cluster = LiveCluster(old.folder)
+    done = cluster.call("fsck", cluster.folder, check=False)
+    assert done.returncode == Exit.WRONG
+    assert "runs an earlier release" in done.stderr
+    kill(cluster.pids()["meta-1"])
+    cluster.up()  # the chunkserver still runs
+    wait_until(lambda: fsck(cluster)[0] == Exit.OK)
+    code, report = fsck(cluster, "--read")
+    assert (code, report["findings"]) == (Exit.PARTLY, [])
+    (skipped,) = report["skipped"]
+    assert skipped["thing"] == "the bytes on chunk-1"
+    assert "earlier release" in skipped["reason"]

@@ -1,0 +1,109 @@
+"""A cluster on three machines and a laptop, which are network namespaces. All that is done with
+TideFS are `tidefs` commands."""
+
+import os
+import re
+import shutil
+import subprocess
+import threading
+import time
+
+import pytest
+from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.deploy.machines import Machine, fails
+from tidefs.tests.namespaces import Net
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+SERVERS = ("alpha", "beta", "gamma")
+ENDS_WITHIN_S = 13
+"""A lease and a second."""
+
+
+@pytest.fixture
+def machines(stage):
+    if os.geteuid() or not shutil.which("ip"):
+        pytest.skip("needs root and iproute2")
+    with Net([*SERVERS, "laptop"]) as net:
+        made = {name: Machine(net, name, stage) for name in (*SERVERS, "laptop")}
+        yield made
+        for machine in made.values():
+            subprocess.run(
+                [*TIDEFS, "umount", machine.folder / "files"], capture_output=True, check=False
+            )
+        for name in SERVERS:
+            machine = made[name]
+            machine.tidefs("down", machine.folder / "tide", "--force", check=False)
+
+
+def found(pattern, text):
+    return re.search(pattern, text)[1]
+
+
+def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
+    alpha, beta, gamma, laptop = machines.values()
+    tide = alpha.folder / "tide"
+    alpha.tidefs("up", tide, "--metaservers", 1, "--chunkservers", 1)
+    alpha.tidefs("access", "enable", tide, "--address", alpha.net.address("alpha"))
+    more = []
+    for machine in (beta, gamma):
+        said = alpha.tidefs("invite", tide, machine.name, "--metaserver", "--chunkserver").stdout
+        source = found(r"tidefs join (\S+) DIR", said)
+        said = machine.tidefs("join", source, machine.folder / "tide").stdout
+        more += ["--address", found(r"--address (\S+) ", said)]
+        again = machine.tidefs("join", source, machine.folder / "again", check=False)
+        assert "used already" in again.stderr
+    assert "has 3 members" in beta.tidefs("cluster", "add", beta.folder / "tide", *more).stdout
+    alpha.tidefs("volume", "set", tide, "root", "--copies", 3)
+
+    # The machine that began is not needed: others lead, let in, and have all bytes.
+    source = found(
+        r"tidefs mount (\S+) MOUNT",
+        beta.tidefs("access", "add", beta.folder / "tide", "laptop").stdout,
+    )
+    there = laptop.folder / "files"
+    there.mkdir()
+    laptop.tidefs("mount", source, there)
+    data = os.urandom(3_000_000)
+    (there / "large").write_bytes(data)
+    subprocess.run(["sync", "-f", there], check=True)
+    wait_until(lambda: ", all have their copies" in status(beta))
+    alpha.tidefs("down", tide, "--force")
+    (there / "meanwhile").write_text("alpha is down")
+    assert (there / "large").read_bytes() == data
+    alpha.tidefs("up", tide)
+    wait_until(lambda: "healthy" in status(alpha) and "not healthy" not in status(alpha))
+
+    counts, stopped = [], threading.Event()
+
+    def write():
+        with (there / "log").open("wb", buffering=0) as log:
+            while not fails(lambda: (log.write(b"%08d" % len(counts)), os.fsync(log.fileno()))):
+                counts.append(len(counts))
+        stopped.set()
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    wait_until(lambda: len(counts) > 20)
+    began = time.monotonic()
+    gamma.tidefs("access", "remove", gamma.folder / "tide", "laptop")
+    wait_until(stopped.is_set)
+    wait_until(lambda: fails(lambda: list(there.iterdir())))
+    wait_until(lambda: fails((there / "large").read_bytes))
+    assert time.monotonic() - began < ENDS_WITHIN_S
+    thread.join()
+
+    here = gamma.folder / "files"
+    here.mkdir()
+    gamma.tidefs("mount", gamma.folder / "tide", here)
+    assert (here / "large").read_bytes() == data
+    assert (here / "meanwhile").read_text() == "alpha is down"
+    synced = b"".join(b"%08d" % count for count in counts)
+    assert (here / "log").read_bytes().startswith(synced)
+
+    refused = alpha.tidefs("access", "remove", tide, "beta", check=False)
+    assert "is a member of the group: remove it first" in refused.stderr
+
+
+def status(machine):
+    return machine.tidefs("status", machine.folder / "tide", check=False).stdout

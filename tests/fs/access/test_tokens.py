@@ -1,0 +1,16 @@
+"""Tokens, as people copy them."""
+
+import pytest
+from tidefs.fs.access.tokens import new_token, parse_token
+from tidefs.fs.errors import TideError
+from tidefs.fs.tls.certificates import new_authority
+
+
+def test_a_token_is_copied_whole_or_not_at_all():
+    token = new_token(b"0123456789", new_authority("test").certificate)
+    assert parse_token(str(token)) == token
+    assert parse_token(str(token).upper()) == token
+    for wrong in (str(token)[:-1], str(token)[1:], f"{token}a", "nothing of the kind", ""):
+        with pytest.raises(TideError) as caught:
+            parse_token(wrong)
+        assert "copy the whole line" in caught.value.detail

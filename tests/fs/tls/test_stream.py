@@ -1,0 +1,198 @@
+"""TLS on a network that takes and brings bytes in pieces, and with others than expected."""
+
+import contextlib
+import random
+
+import pytest
+import trio
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
+from tidefs.fs.ports.network import STRANGER, Speaker
+from tidefs.fs.ports.network_real import RealNetwork
+from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_half
+from tidefs.fs.tls.network import Credentials, TlsNetwork
+
+SERVER = Speaker("test", CHUNKSERVER, 7)
+LAPTOP = Speaker("test", CLIENT, 9)
+
+
+class Narrow:
+    """A stream that takes and brings some bytes at a time, and at times none."""
+
+    def __init__(self, inner, chance):
+        self._inner = inner
+        self._chance = chance
+
+    def __getattr__(self, name):
+        return getattr(self._inner, name)
+
+    def receive_nowait(self, buffer):
+        return self._inner.receive_nowait(buffer[: self._chance.randint(1, 5_000)])
+
+    def send_nowait(self, buffers):
+        if self._chance.random() < 0.3:
+            return 0
+        joined = b"".join(buffers)
+        return self._inner.send_nowait([joined[: self._chance.randint(1, 20_000)]])
+
+
+class NarrowNetwork(RealNetwork):
+    """``chance``: None for a network as it is."""
+
+    def __init__(self, chance=None):
+        self._chance = chance
+
+    async def connect(self, address):
+        stream = await super().connect(address)
+        return stream if self._chance is None else Narrow(stream, self._chance)
+
+
+def credentials(folder, authority, speaker):
+    key = new_key()
+    (folder / f"{speaker.role}.key").write_bytes(key)
+    certificate = folder / f"{speaker.role}.pem"
+    certificate.write_bytes(issue(authority, speaker, public_half(key)))
+    trusted = authority.certificate.decode()
+    return Credentials(str(certificate), str(folder / f"{speaker.role}.key"), trusted)
+
+
+@pytest.fixture
+def authority():
+    return new_authority("test")
+
+
+async def serve(network, handle, *, task_status):
+    listener = await network.listen("tcp:127.0.0.1:0")
+    task_status.started(listener.address)
+    try:
+        await listener.accept_forever(handle)
+    finally:
+        listener.close()
+
+
+async def receive(stream, count):
+    found, buffer = bytearray(), memoryview(bytearray(70_000))
+    while len(found) < count:
+        got = stream.receive_nowait(buffer)
+        if got is None:
+            await stream.wait_readable()
+        elif not got:
+            break
+        else:
+            found += buffer[:got]
+    return bytes(found)
+
+
+async def send(stream, data, chance):
+    """As a connection does: what was not taken is given again, in the same order."""
+    left = memoryview(data)
+    while left:
+        cut = chance.randint(1, len(left))
+        taken = stream.send_nowait([left[:cut], left[cut:]])
+        left = left[taken:]
+        if left:
+            await stream.wait_writable()
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_all_bytes_arrive_in_order(tmp_path, authority, seed):
+    chance, speakers = random.Random(seed), []
+
+    async def echo(stream):
+        speakers.append(stream.speaker)
+        await send(stream, await receive(stream, len(data)), chance)
+
+    data = chance.randbytes(chance.choice([1, 16_384, 700_000]))
+    server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER))
+    client = TlsNetwork(NarrowNetwork(chance), credentials(tmp_path, authority, LAPTOP))
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, server, echo)
+        stream = await client.connect(address)
+        nursery.start_soon(send, stream, data, chance)
+        assert await receive(stream, len(data)) == data
+        assert (stream.speaker, speakers) == (SERVER, [LAPTOP])
+        stream.close()
+        nursery.cancel_scope.cancel()
+
+
+async def test_who_proves_nothing_is_a_stranger(tmp_path, authority):
+    met = []
+
+    async def meet(stream):
+        met.append(stream.speaker)
+
+    server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER))
+    nobody = Credentials("", "", authority.certificate.decode())
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, server, meet)
+        stream = await TlsNetwork(RealNetwork(), nobody).connect(address)
+        assert await receive(stream, 1) == b""
+        assert met == [STRANGER]
+        stream.close()
+        nursery.cancel_scope.cancel()
+
+
+async def test_writing_to_who_has_left_is_no_surprise(tmp_path, authority):
+    async def leave(stream):
+        stream.close()
+
+    server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER))
+    client = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, LAPTOP))
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, server, leave)
+        stream = await client.connect(address)
+        assert await receive(stream, 1) == b""
+        with pytest.raises(TideError) as caught:
+            stream.send_nowait([b"anybody there?"])
+        assert caught.value.code is Code.DISCONNECTED
+        stream.close()
+        nursery.cancel_scope.cancel()
+
+
+async def refused(client, address):
+    """Why a connection does not come about, or ends at once."""
+    try:
+        stream = await client.connect(address)
+        with contextlib.closing(stream):
+            await receive(stream, 1)
+    except TideError as error:
+        return error.detail
+    return "nothing"
+
+
+async def test_others_are_told_in_words(tmp_path, authority):
+    async def never(stream):
+        raise AssertionError("nobody gets here")
+
+    other, folder = new_authority("other"), tmp_path / "other"
+    folder.mkdir()
+    server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER), b"TIDE no")
+    laptop = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, LAPTOP))
+    stranger = TlsNetwork(RealNetwork(), credentials(folder, other, LAPTOP))
+    mixed = credentials(folder, other, LAPTOP)._replace(authority=authority.certificate.decode())
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, server, never)
+        assert "it is not of this cluster" in await refused(stranger, address)
+        said = await refused(TlsNetwork(RealNetwork(), mixed), address)
+        assert "the identity of this machine is not of that cluster" in said
+
+        plain = await RealNetwork().connect(address)
+        plain.send_nowait([b"TIDE and so on"])
+        assert await receive(plain, 7) == b"TIDE no"
+        plain.close()
+        nursery.cancel_scope.cancel()
+
+    async def greet(stream):
+        stream.send_nowait([b"TIDE hello"])
+        await receive(stream, 1_000)
+
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, RealNetwork(), greet)
+        assert "speaks without TLS" in await refused(laptop, address)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        false = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, LAPTOP))
+        address = await nursery.start(serve, false, never)
+        assert "is a client, not a server" in await refused(laptop, address)
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,130 @@
+"""The keys of capabilities: who gets them, and when those that were given out end."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+from tidefs.fs.access.capabilities import allows
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.access import Access
+from tidefs.fs.messages.hello import CHUNKSERVER
+from tidefs.metaserver.chunks.capabilities import CHANGED_EACH_S, Capabilities
+from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+
+PLACE = SimpleNamespace(handle=5)
+END_S = 1_000
+
+
+class State:
+    """As far as the keys depend on it."""
+
+    def __init__(self):
+        self.secured = True
+        self.machines = [
+            Access(1, "laptop"),
+            Access(2, "host", servers=[(CHUNKSERVER, 7)]),
+        ]
+
+    def authority(self):
+        return (b"", b"") if self.secured else None
+
+    def accesses(self):
+        return self.machines
+
+
+class Chunkservers:
+    """They note the keys that they are told."""
+
+    def __init__(self):
+        self.told = []
+        self.outcome = None
+        self.closed = []
+
+    def servers(self):
+        return [7]
+
+    async def call_all(self, servers, request, timeout_ms):
+        self.told.append(request.keys)
+        return dict.fromkeys(servers, self.outcome)
+
+    def get(self, server):
+        return SimpleNamespace(close=self.closed.append)
+
+
+@pytest.fixture
+def make(nursery):
+    def made(state):
+        servers = Chunkservers()
+        clock, randomness = SimulatedClock(), SimulatedRandomness(1)
+        capabilities = Capabilities(state, servers, clock, randomness)
+        nursery.start_soon(capabilities.run)
+        return capabilities, servers, clock
+
+    return made
+
+
+def is_valid(given, keys):
+    return allows(given, keys.keys, PLACE.handle, write=False)
+
+
+async def test_a_capability_outlives_one_change_of_keys(make, autojump_clock):
+    capabilities, servers, _ = make(State())
+    assert capabilities.keys.servers == [7]
+    (given,) = capabilities.give([PLACE], write=False)
+    await trio.sleep(CHANGED_EACH_S * 1.5)
+    (first,) = servers.told
+    assert is_valid(given, first)
+    await trio.sleep(CHANGED_EACH_S)
+    assert not is_valid(given, servers.told[1])
+    assert is_valid(*capabilities.give([PLACE], write=False), capabilities.keys)
+
+
+async def test_all_end_when_a_machine_loses_access(make, autojump_clock):
+    state = State()
+    capabilities, servers, _ = make(state)
+    (given,) = capabilities.give([PLACE], write=True)
+    state.machines.pop()
+    capabilities.access_changed()
+    await trio.sleep(1)
+    (told,) = servers.told
+    assert not is_valid(given, told)
+    assert told.servers == []
+
+
+async def test_the_end_of_an_access_is_noticed(make, autojump_clock):
+    state = State()
+    capabilities, servers, clock = make(state)
+    until_s = clock.wall_ns() // 10**9 + END_S
+    state.machines.append(Access(3, "guest", until_s, servers=[(CHUNKSERVER, 8)]))
+    capabilities.access_changed()
+    await trio.sleep(END_S - 2)
+    assert servers.told[-1].servers == [7, 8]
+    await trio.sleep(4)
+    assert servers.told[-1].servers == [7]
+
+
+async def test_a_chunkserver_that_does_not_take_them_has_to_register_again(make, autojump_clock):
+    capabilities, servers, _ = make(State())
+    servers.outcome = TideError(Code.TIMED_OUT, "")
+    capabilities.access_changed()
+    await trio.sleep(1)
+    assert servers.closed
+
+
+async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump_clock):
+    state = State()
+    state.secured = False
+    capabilities, servers, _ = make(state)
+    assert capabilities.keys is None
+    assert capabilities.give([PLACE], write=True) == []
+    capabilities.check(PLACE.handle, b"")
+    await trio.sleep(2 * CHANGED_EACH_S)
+    assert servers.told == []
+    state.secured = True
+    capabilities.access_changed()
+    await trio.sleep(1)
+    assert len(servers.told) == 1
+    with pytest.raises(TideError) as caught:
+        capabilities.check(PLACE.handle, b"")
+    assert caught.value.code is Code.NO_CAPABILITY
+    capabilities.check(PLACE.handle, *capabilities.give([PLACE], write=True))

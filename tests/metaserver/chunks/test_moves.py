@@ -1,0 +1,121 @@
+"""Where copies belong: apart from each other, off servers that are to be emptied, and evenly."""
+
+import random
+
+from tidefs.fs.limits import GIB, MIB
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.metaserver.chunks.domains import Site, spread_of
+from tidefs.metaserver.chunks.garbage_collection import most_superfluous
+from tidefs.metaserver.chunks.locations import Chunkservers
+from tidefs.metaserver.chunks.moves import levels, move_apart, rank_of, uneven_pairs
+from tidefs.metaserver.chunks.placement import place
+from tidefs.metaserver.chunks.ranked_chunks import RankedChunks
+from tidefs.metaserver.chunks.write_grants import candidate_of
+
+SPACE = 100 * GIB
+
+
+def servers(*racks, used=None, hosts=None):
+    """One for each rack, by number from 1 on; an empty one has no label."""
+    known = Chunkservers(dead_ns=100, domain_label="rack")
+    for number, rack in enumerate(racks, start=1):
+        labels = ("disk=ssd", f"rack={rack}") if rack else ()
+        host = hosts[number - 1] if hosts else f"h{number}"
+        free = SPACE - (used[number - 1] if used else 10) * GIB
+        known.register(ServerPlace(number, host, []), 1, SPACE, free, 0, labels)
+    return known
+
+
+def some(known, *numbers):
+    return [known.get(number) for number in numbers]
+
+
+def candidates(known):
+    return [candidate_of(server) for server in known.staying()]
+
+
+def moved(known, *holders):
+    for seed in range(10):
+        move = move_apart(
+            7, some(known, *holders), candidates(known), random.Random(seed).randrange
+        )
+        yield move and (move.source, move.target)
+
+
+def test_domains_count_before_hosts_and_an_unknown_one_is_shared_with_nobody():
+    a, b, none = Site("a", "h1"), Site("b", "h1"), Site("", "h1")
+    assert spread_of([a, b]) > spread_of([a, Site("a", "h2")]) > spread_of([a, a])
+    assert spread_of([none, none]) == spread_of([a, b])
+
+
+def test_new_copies_go_to_different_racks():
+    known = servers("a", "a", "a", "b", "b", "c")
+    for seed in range(50):
+        chosen = place(candidates(known), 3, random.Random(seed).randrange)
+        assert {known.get(number).domain for number in chosen} == {"a", "b", "c"}
+        more = place(candidates(known), 1, random.Random(seed).randrange, beside=[Site("a", "x")])
+        assert known.get(more[0]).domain != "a"
+
+
+def test_copies_that_share_a_rack_are_moved_apart():
+    known = servers("a", "a", "b", "c")
+    assert rank_of(some(known, 1, 2, 3)) == 2
+    assert rank_of(some(known, 1, 3, 4)) is None
+    assert {*moved(known, 1, 2, 3)} == {(1, 4)}
+
+
+def test_they_stay_when_there_is_no_other_rack():
+    known = servers("a", "a", "b", "b")
+    assert {*moved(known, 1, 2, 3)} == {None}
+
+
+def test_without_labels_nothing_is_out_of_place():
+    known = servers("", "", "", "", hosts=["x"] * 4)
+    assert rank_of(some(known, 1, 2, 3)) is None
+
+
+def test_a_server_that_is_to_be_emptied_loses_its_copies_first():
+    known = servers("a", "a", "b", "c")
+    known.drain([3])
+    assert rank_of(some(known, 1, 3, 4)) == 0
+    assert {*moved(known, 1, 3, 4)} == {(3, 2)}, "though its rack has a copy then"
+    assert 3 not in place(candidates(known), 4, random.Random(1).randrange)
+
+
+def test_the_copy_that_separates_least_is_superfluous_and_then_the_one_on_the_fullest():
+    known = servers("a", "b", "b", "c", used=[90, 10, 20, 50])
+    assert most_superfluous(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 3
+    assert most_superfluous(some(known, 1, 2, 4), some(known, 1, 2, 4)).server == 1
+    known.drain([4])
+    assert most_superfluous(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 4
+
+
+def test_chunks_move_from_the_fullest_server_to_the_emptiest_until_they_are_nearly_equal():
+    known = servers("", "", "", used=[50, 47, 20])
+    pairs = [(full.server, empty.server) for full, empty in uneven_pairs(known.staying())]
+    assert pairs == [(1, 3), (2, 3)]
+
+
+def test_levelling_goes_neither_too_far_nor_brings_copies_together():
+    known = servers("a", "b", "b", "c", used=[50, 40, 10, 10])
+    assert levels(64 * MIB, some(known, 1, 4), *some(known, 1, 3))
+    assert not levels(64 * MIB, some(known, 1, 2), *some(known, 1, 3)), "rack b would have two"
+    assert not levels(64 * MIB, some(known, 1, 3), *some(known, 1, 3)), "it has one already"
+    assert not levels(21 * GIB, some(known, 1, 4), *some(known, 1, 3)), "it would be the fuller one"
+
+
+def test_the_lowest_rank_is_tried_first_and_each_chunk_once():
+    chunks = RankedChunks()
+    for handle, rank in [(5, 2), (6, 1), (7, 3)]:
+        chunks.put(handle, rank)
+    assert chunks.next(range(3)) == 6
+    chunks.tried(6)
+    assert chunks.next(range(3)) == 5
+    chunks.tried(5)
+    assert chunks.next(range(3)) == 0, "the third is of no such rank"
+    chunks.try_again(5)
+    assert chunks.next(range(3)) == 5
+    chunks.discard(5)
+    chunks.try_all_again()
+    assert chunks.next(range(3)) == 6
+    assert len(chunks) == 2

@@ -1,0 +1,159 @@
+"""Copies that are moved by a living leader: the chunkservers are only what a test says."""
+
+import pytest
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import GIB, MIB
+from tidefs.fs.messages import chunk
+from tidefs.fs.messages.chunkservers import (
+    DrainChunkservers,
+    ForgetChunkservers,
+    ListChunkservers,
+)
+from tidefs.fs.process.config import Size
+from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
+from tidefs.tests.metaserver.placing import again, numbers, refused, written_file
+
+
+@pytest.fixture
+async def server(tmp_path, nursery):
+    return await Metaserver(tmp_path, nursery, move_rate=Size(GIB)).start()
+
+
+async def in_racks(server, racks, first=11):
+    """A chunkserver in each of these."""
+    return [
+        await FakeChunkserver(server, number, "here", (f"rack={rack}",)).start()
+        for number, rack in enumerate(racks, start=first)
+    ]
+
+
+def racks_of(servers, handle):
+    return sorted(one.labels[0][-1] for one in servers if handle in one.chunks)
+
+
+async def test_a_drained_server_is_emptied_and_its_chunks_never_have_fewer_copies(server):
+    servers = await in_racks(server, "aabbcc")
+    client, _, place = await written_file(server, servers)
+    (leaving,) = [one for one in servers if one.number == place.replicas[0].server]
+    copies = []
+    for one in servers:
+        answer = one._answer
+
+        def counting(incoming, answer=answer):
+            answer(incoming)
+            copies.append(sum(place.handle in other.chunks for other in servers))
+
+        one._answer = counting
+    await client.call(DrainChunkservers([leaving.number]))
+    await until(lambda: not leaving.chunks)
+    assert set(copies) == {3, 4}
+    assert racks_of(servers, place.handle) == ["a", "b", "c"]
+
+    async def is_shown():
+        listed = (await client.call(ListChunkservers())).servers
+        return [one.chunks for one in listed if one.draining] == [0]
+
+    await eventually(is_shown)
+    (new,) = await client.layout(await client.create("other"), write=True)
+    assert leaving.number not in numbers(new)
+    await client.call(DrainChunkservers([leaving.number], undo=True))
+    assert not any(one.draining for one in (await client.call(ListChunkservers())).servers)
+
+
+async def test_the_next_leader_goes_on_draining(server):
+    servers = await in_racks(server, "abcd")
+    client, _, place = await written_file(server, servers)
+    leaving = next(one for one in servers if one.number in numbers(place))
+    for one in servers:
+        one.failing.add(chunk.CopyChunk)
+    await client.call(DrainChunkservers([leaving.number]))
+    await server.stop(crash=True)
+    assert leaving.chunks
+    await server.start()
+    back = [await returned(server, one) for one in servers]
+    await until(lambda: not back[leaving.number - 11].chunks)
+    assert len(racks_of(back, place.handle)) == 3
+
+
+async def returned(server, one):
+    """The same chunkserver, with its label."""
+    found = FakeChunkserver(server, one.number, one.place.host, one.labels)
+    found.chunks = one.chunks
+    return await found.start()
+
+
+async def test_copies_move_apart_when_another_rack_comes(server):
+    servers = await in_racks(server, "aab")
+    _, _, place = await written_file(server, servers)
+    assert racks_of(servers, place.handle) == ["a", "a", "b"]
+    servers += await in_racks(server, "c", first=21)
+    await until(lambda: racks_of(servers, place.handle) == ["a", "b", "c"])
+
+
+async def test_chunks_move_to_a_server_with_more_room(server):
+    servers = await in_racks(server, "abc")
+    for one in servers:
+        one.free_bytes = 2 * GIB
+    _, _, place = await written_file(server, servers)
+    servers += await in_racks(server, "d", first=21)
+    await until(lambda: place.handle in servers[-1].chunks)
+    await until(lambda: len(racks_of(servers, place.handle)) == 3)
+
+
+async def test_a_drain_that_cannot_end_is_refused_in_words(server):
+    servers = await in_racks(server, "abcd")
+    client, _, _ = await written_file(server, servers)
+    both = [servers[0].number, servers[1].number]
+    error = await refused(Code.IN_USE, client.call(DrainChunkservers(both)))
+    assert "2 chunkservers that are up would be left for 3 copies" in error.detail
+    await client.call(DrainChunkservers(both[:1]))
+    error = await refused(Code.IN_USE, client.call(DrainChunkservers(both[1:])))
+    assert "would be left for 3 copies" in error.detail
+    await refused(Code.NO_ENTRY, client.call(DrainChunkservers([99])))
+
+
+async def test_a_drain_without_room_is_refused(server):
+    servers = await in_racks(server, "abcd")
+    client, _, place = await written_file(server, servers, size=60 * MIB)
+    for one in servers:
+        one.free_bytes = MIB
+    holder = next(one for one in servers if one.number in numbers(place))
+
+    async def is_refused():
+        try:
+            await client.call(DrainChunkservers([holder.number]))
+        except TideError as error:
+            return "60 MiB must be moved, and the others have 0 B free" in error.detail
+        await client.call(DrainChunkservers([holder.number], undo=True))
+        return False
+
+    await eventually(is_refused)
+
+
+async def test_only_what_is_needless_is_forgotten(server):
+    servers = await in_racks(server, "abcd")
+    client, inode, place = await written_file(server, servers)
+    holders = [one for one in servers if one.number in numbers(place)]
+    spare = next(one for one in servers if one not in holders)
+    check = ForgetChunkservers([holders[0].number], check_only=True)
+    error = await refused(Code.IN_USE, client.call(check))
+    assert "1 chunks: empty it first" in error.detail
+    error = await refused(Code.IN_USE, client.call(ForgetChunkservers([spare.number])))
+    assert "still runs" in error.detail
+    for one in servers:
+        one.stop()
+    await until(lambda: all(one.peer.closed for one in servers))
+
+    async def all_are_down():
+        listed = (await client.call(ListChunkservers())).servers
+        return {one.state for one in listed} == {"down"}
+
+    await eventually(all_are_down)
+    lost = ForgetChunkservers([one.number for one in holders])
+    error = await refused(Code.IN_USE, client.call(lost))
+    assert f"1 files (inode {inode})" in error.detail
+    await client.call(ForgetChunkservers([spare.number]))
+    assert len((await client.call(ListChunkservers())).servers) == 3
+    await again(server, holders[0])
+    await client.call(ForgetChunkservers([holders[1].number, holders[2].number]))
+    assert len((await client.call(ListChunkservers())).servers) == 1

@@ -1,0 +1,179 @@
+"""Who may ask a metaserver what: the table in ``docs/security.md``, row by row.
+
+Each message of the protocol is sent by each of the columns. TLS is left out: who the other side is
+comes with the connection.
+"""
+
+from contextlib import suppress
+from hashlib import sha256
+
+import msgspec
+import pytest
+from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages import access, meta, modlog, raft, snapshots, volumes
+from tidefs.fs.messages.base import Notice
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.ports.replace_file import replace_file
+from tidefs.fs.rpc.peer import Mutation
+from tidefs.fs.tls.certificates import new_authority, new_key, public_half
+from tidefs.tests.fuzz.samples import sample
+from tidefs.tests.metaserver.fake_disk import FakeDisk
+from tidefs.tests.metaserver.live import CLUSTER, Client, Metaserver, eventually
+from tidefs.tests.rights_table import (
+    AT_CHUNKSERVERS,
+    COLUMNS,
+    LIMITED,
+    Vouching,
+    asked,
+    rows,
+    speakers,
+)
+
+SPEAKERS = speakers(CLUSTER)
+SECRET = b"of a token"
+SNAPSHOT = 1
+REFUSALS = {
+    *(Code.ACCESS_DENIED, Code.WRONG_ROLE, Code.READ_ONLY, Code.NOT_PERMITTED),
+    *(Code.STALE_HANDLE, Code.SESSION_EXPIRED, Code.NO_CAPABILITY),
+}
+
+
+class Guarded(Metaserver):
+    """One that only machines with access may use."""
+
+    def __init__(self, folder, nursery):
+        super().__init__(folder, nursery)
+        self.network = Vouching()
+
+    def ports(self):
+        return super().ports()._replace(network=self.network)
+
+    async def reach(self, column):
+        """A connection, with a session if such a one can have any."""
+        self.network.speaker = speaker = SPEAKERS[column]
+        caller = Client(self)
+        if column in LIMITED:
+            await caller.open_session()
+        else:
+            role, server = (speaker.role or CLIENT), speaker.number
+            caller.peer = await self.connect(role=role, server=server)
+            caller.session = 0
+        return caller
+
+
+@pytest.fixture
+async def server(tmp_path, nursery):
+    made = Guarded(tmp_path, nursery)
+    disk, authority = FakeDisk(), new_authority(CLUSTER)
+    for name, text in ((AUTHORITY, authority.certificate), (AUTHORITY_KEY, authority.key)):
+        await replace_file(disk, name, [text])
+    made.access = AuthorityFiles(disk)
+    await made.start()
+    made.owner = await made.client()
+    settings = volumes.Settings()
+    volume = volumes.CreateVolume("elsewhere", 1, b"elsewhere", 0o777, 0, 0, settings)
+    elsewhere = (await made.owner.change(volume)).root
+
+    async def is_secured():
+        try:
+            for one in LIMITED.values():
+                its = elsewhere if one.name == "elsewhere" else 0
+                await made.owner.change(access.AddAccess(msgspec.structs.replace(one, volume=its)))
+            invited = access.Access(6, "invited", token=sha256(SECRET).digest())
+            await made.owner.change(access.AddAccess(invited))
+        except TideError:  # the leader has not taken the authority over yet
+            return False
+        return True
+
+    await eventually(is_secured)
+    snapshot = await made.owner.change(snapshots.CreateSnapshot(1, b"first"))
+    assert snapshot.number == SNAPSHOT
+    return made
+
+
+async def tree(owner, name):
+    """A directory and a file of root, which others may only see."""
+    directory = meta.MakeDirectory(1, name, 0o755, 0, 0)
+    directory = (await owner.change(directory)).attributes.inode
+    file = await owner.create("file", parent=directory)
+    await owner.change(meta.SetAttributes(file, mode=0o600))
+    return directory, file
+
+
+def request(kind, directory, file, session):
+    """One that names these inodes and that session."""
+    made = sample(kind)
+    values = {
+        **dict.fromkeys(("inode", "source"), file),
+        **dict.fromkeys(("parent", "new_parent", "root"), directory),
+        **{name: [file] for name in ("inodes", "open_inodes", "claims")},
+        **dict.fromkeys(("uid", "gid"), 0),
+        "session": session,
+        "reserved": [],
+        "readings": [meta.Reading(file, 1, 1)],
+        "changes": [modlog.Made(meta.Unlink.METHOD, [directory, b"file"], 1)],
+        "steps": [meta.Step(meta.GetAttributes.METHOD, [file])],
+        "more": False,
+        "public_key": public_half(new_key()),
+        "role": CHUNKSERVER,
+        "place": ServerPlace(SPEAKERS["chunkserver"].number, "there", []),
+        "secret": SECRET,
+        "overwritten": [],
+        **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
+    }
+    here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
+    if kind in (meta.ReadDirectory, meta.GetXattr):
+        here["inode"] = directory if kind is meta.ReadDirectory else file
+    return msgspec.structs.replace(made, **here)
+
+
+def test_no_message_is_missing_in_the_table():
+    assert {*rows()} == {*asked()}
+
+
+@pytest.mark.parametrize("column", COLUMNS)
+async def test_the_table_is_right(server, column, caplog):
+    found = {}
+    for number, (name, kind) in enumerate(asked().items()):
+        if kind in AT_CHUNKSERVERS:
+            continue
+        directory, file = await tree(server.owner, b"%s-%d" % (column.encode(), number))
+        other = await server.client()
+        caller = await server.reach(column)
+        wanted = request(kind, directory, file, other.session)
+        if kind is modlog.Reintegrate:
+            with suppress(TideError):
+                log = (await caller.change(modlog.BeginLog(0))).log
+                wanted = msgspec.structs.replace(wanted, log=log, batch=1)
+        if isinstance(wanted, Notice):
+            found[name] = await outcome_of_notice(caller, wanted, caplog)
+        else:
+            found[name] = await outcome(caller, wanted)
+        caller.peer.close("asked")
+        server.network.speaker = None
+    shown = {name: cells[column] for name, cells in rows().items()}
+    assert found == {name: shown.get(name) for name in found}
+
+
+async def outcome_of_notice(caller, wanted, caplog):
+    """Who sent one that is not allowed gets no answer; the log of the server has it."""
+    caplog.clear()
+    caller.peer.tell(wanted)
+    with suppress(TideError):
+        await caller.peer.call(raft.GetMember())  # it is read after the notice
+    return "no" if f"{type(wanted).__name__} is dropped" in caplog.text else "yes"
+
+
+async def outcome(caller, wanted):
+    """``yes``: it is let through, whatever becomes of it."""
+    mutation = Mutation(caller.session, 0, 1) if isinstance(wanted, meta.Change) else None
+    try:
+        reply = await caller.peer.call(wanted, mutation=mutation)
+    except TideError as error:
+        return "no" if error.code in REFUSALS else "yes"
+    if isinstance(reply, meta.Compounded) and reply.code:
+        return "no"
+    lists = [getattr(reply, name) for name in ("attributes", "volumes") if hasattr(reply, name)]
+    return "no" if [] in lists else "yes"

@@ -1,0 +1,34 @@
+"""What is taken out of the trash, and when."""
+
+from tidefs.metaserver.service.trash_keeper import due
+from tidefs.metaserver.state.tables.trash import BIN_NS, Bin
+
+HERE, THERE = 1, 7
+HOUR_S = 3_600
+BINS = [
+    Bin(2 * hour + number, number, volume, hour * BIN_NS)
+    for hour in range(10)
+    for number, volume in enumerate((HERE, THERE))
+]
+
+
+def hours(found, volume):
+    return [one.begun_ns // BIN_NS for one in found if one.volume == volume]
+
+
+def test_each_volume_keeps_it_for_its_own_time():
+    kept_s = {HERE: 5 * HOUR_S, THERE: 0}.get
+    found = due(BINS, kept_s, 10 * BIN_NS, (), is_full=False)
+    assert hours(found, HERE) == [0, 1, 2, 3]
+    assert hours(found, THERE) == [*range(9)], "also what was kept before that was set"
+
+
+def test_a_full_volume_loses_its_oldest_hour():
+    found = due(BINS, lambda volume: 100 * HOUR_S, 10 * BIN_NS, [THERE], is_full=False)
+    assert (hours(found, HERE), hours(found, THERE)) == ([], [0])
+
+
+def test_a_full_disk_takes_the_oldest_hour_of_all():
+    found = due(BINS, lambda volume: 100 * HOUR_S, 10 * BIN_NS, [HERE], is_full=True)
+    assert (hours(found, HERE), hours(found, THERE)) == ([0], [])
+    assert due([], lambda volume: None, 10 * BIN_NS, [HERE], is_full=True) == []

@@ -1,0 +1,102 @@
+"""Which machines may use the cluster, as its state has it."""
+
+from hashlib import sha256
+
+import pytest
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.access import Access, AddAccess, ListAccess, RemoveAccess
+from tidefs.fs.messages.hello import METASERVER
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.raft import Configuration
+from tidefs.fs.replicated_limits import ACCESSES_MAX
+from tidefs.metaserver.state.effects import AccessChanged
+from tidefs.metaserver.state.entries import RaiseVersion, SecureCluster, SetMembers, UseToken
+from tidefs.metaserver.state.read_requests import READS
+from tidefs.metaserver.state.versions import ACCESS
+
+TOKEN = sha256(b"secret").digest()
+LAPTOP = Access(7, "laptop", token=TOKEN)
+
+
+@pytest.fixture
+def secured(cluster):
+    cluster.do(SecureCluster(b"certificate", b"key"))
+    return cluster
+
+
+def test_a_machine_is_let_in_uses_its_token_once_and_is_removed(secured):
+    secured.do(AddAccess(LAPTOP))
+    assert secured.effects == [AccessChanged()]
+    assert secured.do(UseToken(TOKEN)) == Access(7, "laptop")
+    assert secured.state.access(7) == Access(7, "laptop")
+    assert secured.refused(UseToken(TOKEN)) is Code.ACCESS_DENIED
+    assert secured.refused(UseToken(b"")) is Code.ACCESS_DENIED, "nobody has an empty one"
+    secured.do(RemoveAccess("laptop"))
+    assert secured.effects == [AccessChanged()]
+    assert secured.state.access(7) is None
+    assert secured.refused(RemoveAccess("laptop")) is Code.NO_ENTRY
+
+
+def test_a_name_has_one_access_and_a_number_too(secured):
+    secured.do(AddAccess(LAPTOP))
+    secured.do(AddAccess(Access(8, "laptop")))
+    assert secured.state.accesses() == [Access(8, "laptop")]
+    assert secured.refused(AddAccess(Access(8, "other"))) is Code.EXISTS
+
+
+@pytest.mark.parametrize("name", ["", ".hidden", "a/b", "../up", "a b", "x" * 65, "\n", "é"])
+def test_other_names_are_refused(secured, name):
+    assert secured.refused(AddAccess(Access(9, name))) is Code.INVALID
+
+
+def test_there_is_a_limit(new_cluster):
+    secured = new_cluster()
+    secured.do(SecureCluster(b"certificate", b"key"))
+    for number in range(1, ACCESSES_MAX + 1):
+        secured.state.tables.accesses.put(Access(number, f"machine-{number}"))
+    assert secured.refused(AddAccess(Access(10**6, "one-more"))) is Code.NO_SPACE
+    secured.do(AddAccess(Access(10**6, "machine-1")))
+
+
+def test_the_first_authority_stays(secured):
+    secured.do(SecureCluster(b"another", b"key"))
+    assert secured.state.authority() == (b"certificate", b"key")
+    assert secured.state.accesses() == []
+
+
+def test_nothing_of_that_is_in_the_log_before_all_members_know_it(new_cluster):
+    cluster = new_cluster(version=ACCESS - 1)
+    for request in (SecureCluster(b"", b""), AddAccess(LAPTOP), UseToken(TOKEN)):
+        assert cluster.refused(request) is Code.NOT_SUPPORTED, "nobody waits for an upgrade"
+    cluster.do(RaiseVersion(ACCESS))
+    assert cluster.refused(AddAccess(LAPTOP)) is Code.UNAVAILABLE, "everybody may use it"
+    cluster.do(SecureCluster(b"certificate", b"key"))
+    cluster.do(AddAccess(LAPTOP))
+    assert cluster.state.access(7) == LAPTOP
+
+
+def test_an_empty_list_means_that_no_machine_has_access(new_cluster):
+    """And not that everybody has."""
+    cluster = new_cluster(version=ACCESS - 1)
+
+    def listed():
+        return READS[ListAccess](cluster.state, ListAccess()).message.accesses
+
+    with pytest.raises(TideError, match="upgrade the others"):
+        listed()
+    cluster.do(RaiseVersion(ACCESS))
+    with pytest.raises(TideError, match="everybody may use"):
+        listed()
+    cluster.do(SecureCluster(b"certificate", b"key"))
+    assert listed() == []
+
+
+def test_a_machine_keeps_access_while_its_metaserver_is_a_member(secured):
+    office = Access(9, "office", servers=[(METASERVER, 77)])
+    secured.do(AddAccess(office))
+    places = [ServerPlace(77, "office", ["tcp:office:1"])]
+    secured.do(SetMembers(Configuration([77], [], [], places, [])))
+    assert secured.refused(RemoveAccess("office")) is Code.IN_USE
+    assert secured.refused(AddAccess(Access(10, "office"))) is Code.IN_USE
+    secured.do(SetMembers(Configuration([1], [], [], [], [77])))
+    secured.do(RemoveAccess("office"))

@@ -1,0 +1,178 @@
+"""Changes that were added to a checkpoint: they save replaying the log, and never cost anything."""
+
+import logging
+
+import pytest
+import trio
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import RemoveDirectory
+from tidefs.metaserver.replication import checkpointer
+from tidefs.metaserver.storage import kv_lmdb
+from tidefs.metaserver.storage.store_lmdb import LmdbStores
+from tidefs.metaserver.storage.store_memory import MemoryStores
+
+from ..fake_disk import FakeDisk
+from .test_recovery import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
+
+
+async def advanced(server: Server) -> None:
+    """Let it make what is due."""
+    if not await server.upkeep._add_changes():
+        await server.upkeep.make_checkpoint()
+
+
+async def with_changes(nursery, server: Server) -> Server:
+    """One with a checkpoint, two additions to it, and something behind them."""
+    await server.start(nursery)
+    await server.fill("a", 30)
+    await advanced(server)
+    await server.fill("b", 20)
+    await server.driver.perform(RemoveDirectory(1, b"a7"))
+    await advanced(server)
+    await server.fill("c", 10)
+    await server.driver.perform(RemoveDirectory(1, b"b7"))
+    await advanced(server)
+    await server.fill("d", 5)
+    return server
+
+
+def parts(disk) -> list[str]:
+    """The checkpoints, and what was added to them."""
+    return [
+        f"{folder}/{name}"
+        for folder in disk.names("checkpoints")
+        for name in disk.names(f"checkpoints/{folder}")
+        if name != "manifest"
+    ]
+
+
+async def test_what_was_added_is_not_replayed(nursery):
+    server = await with_changes(nursery, in_memory(FakeDisk()))
+    assert len(parts(server.disk)) == 3
+    again = await in_memory(server.disk.crash()).start(nursery)
+    assert again.replayed == 5
+    assert again.contents() == server.contents()
+    assert "a7" not in again.names()
+    assert server.upkeep.checkpoint_index == server.state.totals.applied_index - 5
+
+
+async def test_a_machine_that_restarts_goes_on_adding(nursery):
+    server = await with_changes(nursery, in_memory(FakeDisk()))
+    again = await in_memory(server.disk.crash()).start(nursery)
+    await again.fill("e", 10)
+    await advanced(again)
+    assert len(parts(again.disk)) == 4
+    last = await in_memory(again.disk.crash()).start(nursery)
+    assert last.replayed == 0
+    assert last.contents() == again.contents()
+
+
+async def test_on_a_real_disk(nursery, tmp_path, monkeypatch):
+    monkeypatch.setattr(kv_lmdb, "BYTES_FOR_A_KEY", 1)  # the state is tiny
+    disk = BootDisk(str(tmp_path))
+    server = await with_changes(nursery, Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)))
+    assert len(parts(disk)) == 3
+    expected = server.contents()
+    server.stop()
+    disk = BootDisk(str(tmp_path))
+    disk.boot = "second"
+    again = await Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)).start(nursery)
+    assert again.replayed == 5
+    assert again.contents() == expected
+
+
+async def test_after_a_kill_it_is_not_known_what_has_changed(nursery, tmp_path, monkeypatch):
+    monkeypatch.setattr(kv_lmdb, "BYTES_FOR_A_KEY", 1)
+    disk = BootDisk(str(tmp_path))
+    server = await with_changes(nursery, Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)))
+    server.stop()
+    again = await Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)).start(nursery)
+    assert not await again.upkeep._add_changes()
+    assert len(parts(disk)) == 3
+
+
+@pytest.mark.parametrize("which", [1, 2])
+async def test_damage_costs_only_time(nursery, which, caplog):
+    server = await with_changes(nursery, in_memory(FakeDisk()))
+    damaged = parts(server.disk)[which - 1]  # "changes-" sorts before "state"
+    size = len(server.disk.files[f"checkpoints/{damaged}"].data)
+    for at in range(0, size, 37):
+        disk = server.disk.crash()
+        disk.files[f"checkpoints/{damaged}"].data[at] ^= 1
+        caplog.clear()
+        with caplog.at_level(logging.WARNING):
+            again = await in_memory(disk).start(nursery)
+        assert damaged in caplog.text
+        assert again.contents() == server.contents()
+        assert again.replayed > 5
+
+
+async def test_a_crash_while_changes_are_added(nursery):
+    server = await in_memory(FakeDisk()).start(nursery)
+    await server.fill("a", 30)
+    await advanced(server)
+    await server.fill("b", 20)
+    disk, crashed = server.disk, []
+    disk.on_sync = lambda path: crashed.append(disk.crash())
+    await advanced(server)
+    assert crashed
+    for found in crashed:
+        again = await in_memory(found).start(nursery)
+        assert again.contents() == server.contents()
+
+
+async def test_changes_that_find_no_room_are_not_added(nursery, monkeypatch):
+    server = await in_memory(FakeDisk()).start(nursery)
+    await server.fill("a", 30)
+    await advanced(server)
+    await server.fill("b", 200)
+    server.disk.capacity_bytes = server.disk.used_bytes
+    assert not await server.upkeep._add_changes(), "it knows before it begins"
+    room = server.upkeep._checkpoints.room()._replace(free_bytes=1 << 40)
+    monkeypatch.setattr(server.upkeep._checkpoints, "room", lambda: room)
+    with pytest.raises(TideError) as caught:
+        await server.upkeep._add_changes()
+    assert caught.value.code is Code.NO_SPACE
+    assert len(parts(server.disk)) == 1
+    server.disk.capacity_bytes *= 10
+    assert not await server.upkeep._add_changes(), "what has changed since is not known"
+    await server.upkeep.make_checkpoint()
+    again = await in_memory(server.disk.crash()).start(nursery)
+    assert again.contents() == server.contents()
+
+
+async def test_others_work_meanwhile(nursery):
+    server = await in_memory(FakeDisk()).start(nursery)
+    await server.fill("a", 300)
+    await advanced(server)
+    await server.fill("b", 300)
+    async with trio.open_nursery() as both:
+        both.start_soon(advanced, server)
+        both.start_soon(server.fill, "c", 50)
+    await advanced(server)
+    again = await in_memory(server.disk.crash()).start(nursery)
+    assert again.replayed == 0
+    assert again.contents() == server.contents()
+
+
+async def test_the_whole_state_is_copied_when_the_log_is_long(nursery, monkeypatch):
+    """So what checkpoints cost in all grows with the changes, and not with what is stored."""
+    disk = FakeDisk()
+    server = await Server(disk, MemoryStores(disk), every=100).start(nursery)
+    copies, copy_to = [], server.driver.store.copy_to
+
+    async def counted(path):
+        copies.append(server.driver.store.copy_bytes())
+        await copy_to(path)
+
+    monkeypatch.setattr(server.driver.store, "copy_to", counted)
+    nursery.start_soon(server.upkeep.run)
+    written, index = 0, server.state.totals.applied_index
+    for number in range(30):
+        await server.fill(f"{number}-", 100)
+        await trio.testing.wait_all_tasks_blocked()
+        written += (server.state.totals.applied_index - index) * 100
+        index = server.state.totals.applied_index
+    log_bytes = 30 * 100 * 140
+    assert 3 <= len(copies) <= 12
+    assert sum(copies) <= checkpointer.COPY_BYTES_FOR_LOG * log_bytes + copies[0]

@@ -1,0 +1,166 @@
+"""Snapshots on real mounts: they stay as they were, on each mount, and bring lost files back."""
+
+import filecmp
+import json
+import os
+import random
+import shutil
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.mount
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def snapshot(tidefs_command):
+    """``tidefs snapshot``: ``snapshot("create", path, "name")``."""
+    return lambda *arguments, **options: tidefs_command("snapshot", *arguments, **options)
+
+
+def look(folder):
+    """Everything below a folder, with all that stat(2) tells but times of access."""
+    found = {}
+    for path in [folder, *sorted(folder.rglob("*"))]:
+        status = path.lstat()
+        content = b""
+        if path.is_symlink():
+            content = os.fsencode(os.readlink(path))
+        elif path.is_file():
+            content = path.read_bytes()
+        size = 0 if path.is_dir() else status.st_size
+        numbers = (status.st_mode, status.st_uid, status.st_gid, status.st_nlink, size)
+        found[str(path.relative_to(folder))] = (*numbers, status.st_mtime_ns, content)
+    return found
+
+
+def grow(folder):
+    """Some of everything."""
+    (folder / "sub" / "deep").mkdir(parents=True)
+    (folder / "small").write_text("small")
+    (folder / "large").write_bytes(random.Random(1).randbytes(3 * MIB))
+    os.link(folder / "small", folder / "sub" / "linked")
+    (folder / "link").symlink_to("small")
+    os.mkfifo(folder / "pipe")
+    (folder / "small").chmod(0o640)
+    os.setxattr(folder / "small", "user.colour", b"blue")
+    os.utime(folder / "sub", ns=(1, 2))
+
+
+def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
+    cluster = make_cluster(chunkservers=3, replicas=2)
+    here, there = cluster.mount("here"), cluster.mount("there", "--mode", "nfs")
+    folder = here / "work"
+    folder.mkdir()
+    grow(folder)
+    assert not (there / "work" / ".snapshots").exists()
+    seen = look(folder)
+    assert "see " in snapshot("create", folder, "first").stdout
+    assert ".snapshots" not in os.listdir(folder)
+
+    with (folder / "large").open("r+b") as file:
+        file.seek(MIB)
+        file.write(b"changed")
+    (there / "work" / "small").write_text("changed elsewhere")
+    (folder / "link").unlink()
+    shutil.rmtree(folder / "sub")
+    (folder / "new").mkdir()
+    for mount in (here, there):
+        assert look(mount / "work" / ".snapshots" / "first") == seen
+    with pytest.raises(OSError, match="Read-only"):
+        (folder / ".snapshots" / "first" / "small").write_text("no")
+
+    said = snapshot("restore", folder, "first").stdout
+    assert look(folder) == seen
+    assert "is as it was at first; what was there is in " in said
+    before = Path(said.strip().rpartition(" ")[2])
+    assert (before / "small").read_text() == "changed elsewhere"
+    assert "is as it was at first\n" in snapshot("restore", folder, "first").stdout
+
+    refused = snapshot("create", folder, "first", check=False)
+    assert "has a snapshot first already" in refused.stderr
+    assert "there are: " in snapshot("remove", folder, "none", check=False).stderr
+    listed = json.loads(snapshot("list", folder, "--json").stdout)["snapshots"]
+    names = [one["name"] for one in listed]
+    for path in folder.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    with pytest.raises(OSError, match="not empty"):
+        folder.rmdir()  # its snapshots would be lost
+    snapshot("remove", folder, *names)
+    assert not (folder / ".snapshots").exists()
+    folder.rmdir()
+
+
+def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
+    folder = make_cluster().mount() / "work"
+    folder.mkdir()
+    assert "2 hourly and 1 daily" in snapshot("keep", folder, "--hourly", 2, "--daily", 1).stdout
+    made = folder / ".snapshots"
+    wait_until(lambda: made.exists() and len(os.listdir(made)) == 2)
+    assert {name[:6] for name in os.listdir(folder / ".snapshots")} == {"hourly", "daily-"}
+    assert "none" in snapshot("keep", folder).stdout
+
+
+def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
+    """Two mounts write in turns. Whoever finds a line in the snapshot finds all before it."""
+    cluster = make_cluster(chunkservers=2, replicas=2)
+    mounts = [cluster.mount("one"), cluster.mount("two")]
+    folder = mounts[0] / "work"
+    folder.mkdir()
+    stopped, failures = threading.Event(), []
+
+    def write():
+        count = 0
+        try:
+            while not stopped.is_set():
+                path = mounts[count % 2] / "work" / f"{count % 7}-{count % 2}"
+                path.write_text(f"{count}\n" * (1 + 9_000 * (count % 3)))
+                count += 1
+        except OSError as error:
+            failures.append(error)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        for number in range(5):
+            snapshot("create", folder, f"n{number}")
+    finally:
+        stopped.set()
+        writer.join()
+    assert failures == []
+    for number in range(5):
+        found = folder / ".snapshots" / f"n{number}"
+        counts = sorted(
+            int(text.partition("\n")[0]) for path in found.iterdir() if (text := path.read_text())
+        )
+        # There are 14 names, and one of them may have been emptied to be written anew.
+        missing = {*range(max(0, counts[-1] - 12), counts[-1])} - {*counts}
+        assert not missing, (number, counts)
+
+
+def test_an_untar_goes_on_meanwhile(make_cluster, snapshot, tmp_path):
+    cluster = make_cluster()
+    folder = cluster.mount() / "work"
+    folder.mkdir()
+    source = tmp_path / "source"
+    for number in range(40):
+        (source / str(number)).mkdir(parents=True)
+        for name in range(25):
+            (source / str(number) / str(name)).write_bytes(b"%d" % name * 2_000)
+    subprocess.run(["tar", "-cf", tmp_path / "all.tar", "-C", source, "."], check=True)
+    with subprocess.Popen(["tar", "-xf", tmp_path / "all.tar", "-C", folder]) as untar:
+        made = 0
+        while untar.poll() is None:
+            snapshot("create", folder, str(made))
+            made += 1
+    assert untar.returncode == 0
+    assert made
+    compared = filecmp.dircmp(source, folder)
+    assert (compared.left_only, compared.right_only, compared.diff_files) == ([], [], [])
+    for number in range(made):
+        for path in (folder / ".snapshots" / str(number)).rglob("*/*"):
+            assert path.read_bytes() in (b"", path.name.encode() * 2_000)

@@ -1,0 +1,157 @@
+"""From the last release to this one, one machine after the other, while programs use the files."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+from tidefs.deploy.local_cluster.cluster_file import read
+from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
+from tidefs.fs.messages.hello import METASERVER
+from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS, LiveCluster
+from tidefs.tests.deploy.machines import fails
+from tidefs.tests.mount import busy
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.released.source import LAST_RELEASE, unpack
+
+pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
+
+SERVERS = ("chunk-1", "meta-1", "meta-2", "meta-3", "chunk-2", "chunk-3")
+"""In this order each kind meets the other one of both releases."""
+AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
+
+
+class Laptop:
+    """A machine with a host name of its own, so that its mount uses TCP."""
+
+    def __init__(self, folder, name):
+        self.name = name
+        self.folder = folder / name
+        self.point = self.folder / "files"
+        self.point.mkdir(parents=True)
+
+    def mount(self, release, source, *options):
+        """``tidefs mount`` of a release: a folder, or None for this one."""
+        path = {} if release is None else {"PYTHONPATH": str(release)}
+        done = subprocess.run(
+            [*AS_ANOTHER, self.name, *TIDEFS, "mount", source, self.point, *options],
+            env={**os.environ, "XDG_CONFIG_HOME": str(self.folder), **path},
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+class Program:
+    """``busy.py`` on one mount, with its output in ``log``."""
+
+    def __init__(self, name, folder, log):
+        self.log = log
+        with log.open("w") as output:
+            self.process = subprocess.Popen(
+                [sys.executable, busy.__file__, folder, name],
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+            )
+
+    def rounds(self):
+        """How many it has done. None of its calls has failed, and no byte was wrong."""
+        said = self.log.read_text()
+        assert self.process.poll() in (None, 0), said
+        return said.count("\n")
+
+    def finish(self):
+        """Let it finish its round."""
+        self.process.stdin.close()
+        self.process.wait()
+        return self.rounds()
+
+
+@pytest.fixture
+def programs():
+    """Those that run. They are ended after their mounts, for which they may wait."""
+    running = {}
+    yield running
+    for program in running.values():
+        program.process.kill()
+        program.process.communicate()
+
+
+def test_servers_and_clients_are_replaced_one_by_one(programs, stage, wait_until):
+    """Clients of both releases use the cluster meanwhile: over TCP, and from its folder. Then it
+    is closed while files are used."""
+    last, this = unpack(LAST_RELEASE, stage / "last"), None
+    old, new = (LiveCluster(stage / "cluster", release) for release in (last, this))
+    old.up("--metaservers", 3, "--chunkservers", 3)
+    ports = [member.port for member in read(old.folder).of(METASERVER)]
+    source = ",".join(f"127.0.0.1:{port}" for port in ports)
+    early, late = (Laptop(stage, name) for name in ("early", "late"))
+    early.mount(this, source)
+    late.mount(last, source)
+    here = old.mount()
+    (here / "work").mkdir()
+
+    def start(**points):
+        for name, point in points.items():
+            programs[name] = Program(name, point / "work", stage / f"{name}.log")
+
+    def work_on():
+        wanted = {one: one.rounds() + 2 for one in programs.values()}
+        wait_until(lambda: all(one.rounds() >= count for one, count in wanted.items()))
+
+    def same():
+        said = new.call("cluster", "status", new.folder, "--verify", check=False)
+        assert "differ" not in said.stdout, said.stdout
+        return said.returncode == 0
+
+    start(early=early.point, late=late.point, here=here)
+    pids = old.pids()
+    for name in SERVERS:
+        work_on()
+        os.kill(pids[name], signal.SIGTERM)
+        wait_for_end([pids[name]], STOP_TIMEOUT_MS)
+        work_on()
+        new.up()
+        if name.startswith("meta"):
+            wait_until(same)
+    work_on()
+    snapshot = ("snapshot", "create", early.point / "work", "upgraded")
+    wait_until(lambda: new.call(*snapshot, check=False).returncode == 0)
+    work_on()
+
+    rounds = {name: programs.pop(name).finish() for name in ("early", "late", "here")}
+    for point in (early.point, late.point, here):
+        new.umount(point)
+    new.mount()
+    start(here_again=here)
+    work_on()
+    new.call("access", "enable", new.folder)
+    said = new.call("access", "add", new.folder, late.name).stdout
+    late.mount(this, re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1])
+    for point in (late.point, here):
+        for name, count in rounds.items():
+            assert busy.all_is_there(point / "work", name, count)
+    start(late_again=late.point)
+    work_on()
+    (here / "unread").write_bytes(busy.content("here", 1))
+    while programs:
+        programs.popitem()[1].finish()
+
+    new.call("access", "remove", new.folder, late.name)
+    wait_until(lambda: fails(lambda: write_synced(late.point / "new")))
+    assert fails((late.point / "unread").read_bytes)
+    assert busy.check(here / "unread") == 1
+    assert "Traceback" not in "".join(log.read_text() for log in new.folder.glob("*/*log"))
+
+
+def write_synced(path):
+    """Write something that is on the servers then."""
+    with path.open("wb") as file:
+        file.write(b"new")
+        file.flush()
+        os.fsync(file.fileno())

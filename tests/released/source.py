@@ -1,0 +1,58 @@
+"""The source of earlier releases, for tests of upgrades: ``source/COMMIT.tar.xz``.
+
+    python tests/released/source.py COMMIT
+
+makes such an archive from the history of this repository. It has the product without docstrings.
+"""
+
+import ast
+import io
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+FOLDER = Path(__file__).with_suffix("")
+LAST_RELEASE = "fe62501"
+PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
+
+# Python 3.11.2, which Debian 12 has, knows no filters (tarfile, "Extraction filters").
+AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
+
+
+def unpack(commit, folder):
+    """Put the package ``tidefs`` of a release into ``folder``, which is then its PYTHONPATH."""
+    with tarfile.open(FOLDER / f"{commit}.tar.xz") as packed:
+        packed.extractall(folder, **AS_DATA)
+    return folder
+
+
+def pack(commit):
+    """Make the archive of a release."""
+    history = ["git", "-C", FOLDER.parents[2], "archive", "--prefix=tidefs/", commit, *PRODUCT]
+    tree = subprocess.run(history, capture_output=True, check=True).stdout
+    FOLDER.mkdir(exist_ok=True)
+    with (
+        tarfile.open(fileobj=io.BytesIO(tree)) as found,
+        tarfile.open(FOLDER / f"{commit}.tar.xz", "w:xz", preset=9) as packed,
+    ):
+        for member in found:
+            if member.name.endswith(".py"):
+                source = without_docstrings(found.extractfile(member).read().decode()).encode()
+                member.size = len(source)
+                packed.addfile(member, io.BytesIO(source))
+
+
+def without_docstrings(source):
+    """The same program: each docstring is empty."""
+    lines = source.splitlines(keepends=True)
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Expr(value=ast.Constant(value=str())):
+                rest = [""] * (node.end_lineno - node.lineno)
+                lines[node.lineno - 1 : node.end_lineno] = [" " * node.col_offset + '""\n', *rest]
+    return "".join(lines)
+
+
+if __name__ == "__main__":
+    pack(sys.argv[1])

@@ -1,0 +1,93 @@
+"""The table in ``docs/security.md`` of who may ask what, and callers for each of its columns.
+
+TLS is left out: who the other side is comes with the connection.
+"""
+
+import re
+from pathlib import Path
+
+from tidefs.fs.messages import access, chunk
+from tidefs.fs.messages.base import METHODS
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
+from tidefs.fs.ports.network import STRANGER, Speaker
+from tidefs.fs.ports.network_real import RealNetwork
+from tidefs.metaserver.state import entries
+
+DOCS = Path(__file__).parents[1] / "docs" / "security.md"
+HEADING = "| request | stranger | other volume | read-only | one user | trusted | chunkserver |"
+LIMITED = {
+    "other volume": access.Access(2, "elsewhere"),
+    "read-only": access.Access(3, "reader", read_only=True),
+    "one user": access.Access(4, "laptop", uid=1000, groups=[1000]),
+    "trusted": access.Access(5, "office", servers=[(CHUNKSERVER, 9)]),
+}
+COLUMNS = ("stranger", *LIMITED, "chunkserver")
+
+
+def speakers(cluster):
+    """Who asks, by column."""
+    return {
+        "stranger": STRANGER,
+        "chunkserver": Speaker(cluster, CHUNKSERVER, 9),
+        **{name: Speaker(cluster, CLIENT, one.number) for name, one in LIMITED.items()},
+    }
+
+
+def asked():
+    """Every message that goes to servers, by the name in the table. A mount has others on a socket
+    of its own."""
+    kinds = [
+        one
+        for one in METHODS.values()
+        if one.__module__ != entries.__name__ and not one.__module__.endswith(".mount")
+    ]
+    names = [kind.__name__ for kind in kinds]
+    return {
+        kind.__name__
+        if names.count(kind.__name__) == 1
+        else f"{kind.__module__.rpartition('.')[2]}.{kind.__name__}": kind
+        for kind in kinds
+    }
+
+
+AT_CHUNKSERVERS = {one for one in asked().values() if one.__module__ == chunk.__name__} - {
+    *(chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad)
+}
+"""Their rows are checked with a chunkserver, and all others with a metaserver."""
+
+
+def rows():
+    """The cells of the table by message."""
+    found = {}
+    lines = DOCS.read_text().partition(HEADING)[2].splitlines()[2:]
+    for line in lines:
+        if not line.startswith("|"):
+            break
+        names, *cells = [cell.strip() for cell in line.strip("|").split("|")]
+        for name in re.findall(r"`([\w.]+)`", names):
+            assert name not in found, name
+            found[name] = dict(zip(COLUMNS, cells, strict=True))
+    return found
+
+
+class Vouching(RealNetwork):
+    """Each new connection is from this ``speaker``, as TLS would have found out, and from a machine
+    of its own."""
+
+    speaker = None
+    machines = 0
+
+    async def listen(self, address):
+        listener = await super().listen(address)
+        accept_forever = listener.accept_forever
+
+        async def vouched(handle):
+            async def known(stream):
+                self.machines += 1
+                stream.speaker, stream._remote = self.speaker, f"tcp:machine-{self.machines}:1"
+                await handle(stream)
+
+            await accept_forever(known)
+
+        listener.accept_forever = vouched
+        return listener
