@@ -64,8 +64,9 @@ def places(device: str) -> set[Place]:
         try:
             namespace = os.readlink(process / "ns" / "mnt")
             if namespace not in looked_at:
-                looked_at.add(namespace)
-                listed = _parse((process / "mountinfo").read_bytes())
+                listed = list(_parse((process / "mountinfo").read_bytes()))
+                if listed:  # a process sees only the mounts below its root (proc(5))
+                    looked_at.add(namespace)
                 found.update(Place(namespace, one.point) for one in listed if one.device == device)
         except OSError:
             continue  # it has ended, or is another user's
@@ -95,7 +96,7 @@ def find(path: str) -> tuple[str, Mount | None]:
 def _parse(text: bytes) -> Iterator[Mount]:
     """The kernel escapes only space, tab, newline and backslash (fs/proc_namespace.c). Any other
     byte can be part of a name, also one that Python takes for the end of a line."""
-    for line in text.removesuffix(b"\n").split(b"\n"):
+    for line in filter(None, text.split(b"\n")):
         front, _, back = line.partition(b" - ")
         fields = [_unescape(field) for field in front.split(b" ")]
         kind, source, *options = [_unescape(field) for field in back.split(b" ")]

@@ -56,3 +56,8 @@ def test_a_link_to_a_mount_point_is_followed(tmp_path):
     point, mount = mountinfo.find("/proc/../proc")
     assert point == "/proc"
     assert mount.type == "proc"
+
+
+def test_a_process_may_see_no_mount():
+    """So it is after chroot(2) into a plain directory."""
+    assert list(mountinfo._parse(b"")) == []
