@@ -78,6 +78,10 @@ class Ancestors:
             and self._bytes + size <= self._capacity_bytes
         )
 
+    def has(self, one: Ancestor) -> bool:
+        """Whether the file had these bytes at this version, as far as that is known."""
+        return self._of.get((one.inode, one.version)) == one
+
     def take(self, path: str, one: Ancestor) -> bool:
         """Move a file here that is not needed elsewhere; whether that was done."""
         if not self.lacks(one.inode, one.version, one.size):

@@ -27,7 +27,7 @@ from ..disconnected.emulator import Emulator
 from ..disconnected.frames import Writes
 from ..disconnected.local import Local, open_local, set_log_aside, stored_files
 from ..disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
-from .ancestors import Ancestors
+from .ancestors import Ancestor, Ancestors
 from .container import Container, checksum_read
 from .store import (
     FOLDER,
@@ -255,14 +255,21 @@ class Leftovers:
         As on a local disk, it has what was written."""
         container.resize(container.file_bytes())
         checksum = await checksum_read(container)
-        reply = self._emulator.store(
-            container.inode, container.size, container.data.bytes, None, may_be_sent=True
-        )
+        inode, version, size = container.inode, container.version, container.size
+        if not self._is_as_before(Ancestor(inode, version, size, checksum)):
+            reply = self._emulator.store(inode, size, container.data.bytes, None, may_be_sent=True)
+            version = reply.attributes.data_version
         if container in self._containers.left:
             self._containers.left.remove(container)
-        self._containers.settle(container, reply.attributes.data_version, checksum)
+        self._containers.settle(container, version, checksum)
         self._containers.prefer(container)
         container.close()
+
+    def _is_as_before(self, found: Ancestor) -> bool:
+        """Whether the end came before any byte was changed: then others cannot conflict with it."""
+        ancestors, inode = self._containers.ancestors, self._emulator.tree.inode(found.inode)
+        is_current = inode is not None and inode.data_version == found.version
+        return is_current and ancestors is not None and ancestors.has(found)
 
 
 async def verify(containers: Containers) -> None:

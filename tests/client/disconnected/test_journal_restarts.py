@@ -265,3 +265,18 @@ async def test_another_clusters_folder_is_begun_anew_and_nothing_is_lost(autojum
         text = bytes(anna.disk._files[f"{conflict.ours}.txt"].cache).decode()
         assert "Create parent=/ name=b'work'" in text
         await anna.start()
+
+
+async def test_a_kill_before_any_byte_has_changed_makes_no_conflict(autojump_clock):
+    async with laptops("anna", "ben") as (anna, ben):
+        await ben.put("/file", b"as it was")
+        await anna.leave()
+        file = await anna.user.open((b"file",))
+        await file.write(0, b"as it")
+        anna.kill()
+        await ben.put("/file", b"what Ben has written")
+        await start_alone(anna)
+        assert await anna.get("/file") == b"as it was"
+        await anna.come_back()
+        assert await ben.tree() == {"/file": b"what Ben has written"}
+        assert anna.conflicts() == []
