@@ -27,7 +27,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     identity: str = ""
     """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
-    """With an identity: the folder with the authority (`fs/access/authority_files.py`)."""
+    """The folder with the authority (`fs/access/authority_files.py`), if that is another one."""
     ready_file: str = ""
     journal_segment: Size = Size(SEGMENT_BYTES)
     scrub: Size = Size(4 * MIB)
@@ -42,7 +42,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
-            ("access", bool(self.access) == bool(self.identity), "goes with identity"),
+            ("access", bool(self.identity) or not self.access, "goes with identity"),
             (
                 "journal_segment",
                 self.journal_segment > RECORD_MAX_BYTES,

@@ -54,7 +54,7 @@ async def _run_server(config_path: str) -> None:
     with locked(config.data, CHUNKSERVER):
         ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
         if config.identity:
-            ports, _ = secured(ports, config.identity, RealDisk(config.access))
+            ports, _ = secured(ports, config.identity, RealDisk(config.access or config.identity))
         stopping = trio.Event()
         try:
             async with trio.open_nursery() as nursery:

@@ -28,7 +28,7 @@ COMMANDS = {
         ".commands.cluster",
         "Show the group of metaservers; add, remove or replace members",
     ),
-    "access": (".commands.access", "Let other machines use a cluster on this one, and nobody else"),
+    "access": (".commands.access", "Let other machines use a cluster, and nobody else"),
     "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
     "join": (".commands.invite", "Have servers of another machine's cluster on this one"),
     "volume": (".commands.volume", "Manage volumes: directories with a quota, copies and a mode"),

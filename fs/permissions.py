@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from .acl import Acl, Tag
-from .attributes import Attributes, Kind
+from .attributes import Attributes
 
 READ, WRITE, SEARCH = 4, 2, 1
 SUPERUSER = 0
@@ -26,16 +26,10 @@ class User(NamedTuple):
 
 def permits(user: User, wanted: int, attributes: Attributes, acl: Acl | None) -> bool:
     """Whether the user has all ``wanted`` permissions. ``acl``: the access control list; None: the
-    mode says all.
-
-    The owner of a file may always read and write it, as with NFS (RFC 1813, section 4.4): the
-    program may have opened it before its mode was changed.
-    """
+    mode says all."""
     if user.uid == SUPERUSER:
         return True
     if user.uid == attributes.uid:
-        if attributes.kind is Kind.FILE:
-            return True
         return _has(attributes.mode >> 6, wanted)
     if acl is None or not attributes.mode & GROUP_PERMISSIONS:
         bits = attributes.mode >> 3 if attributes.gid in user.groups else attributes.mode

@@ -55,7 +55,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     identity: str = ""
     """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
-    """With an identity: the folder with the authority (`fs/access/authority_files.py`)."""
+    """The folder with the authority (`fs/access/authority_files.py`), if that is another one."""
     ready_file: str = ""
     root_mode: int = 0o755
     root_uid: int = 0
@@ -91,7 +91,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("replicas", 0 < self.replicas <= REPLICAS_MAX, f"must be 1 to {REPLICAS_MAX}"),
             ("replicas_min", self.replicas_min > 0, "must be at least 1"),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
-            ("access", bool(self.access) == bool(self.identity), "goes with identity"),
+            ("access", bool(self.identity) or not self.access, "goes with identity"),
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),
             ("log_segment", self.log_segment > LOG_RECORD_MAX_BYTES, _SEGMENT),
             ("raft_heartbeat", self.raft_heartbeat > 0, "must be at least 1ms"),

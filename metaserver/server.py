@@ -91,7 +91,9 @@ async def _run_server(config_path: str) -> None:
         disk = RealDisk(folder)
         ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
         if config.identity:
-            ports, access = secured(ports, config.identity, RealDisk(config.access))
+            ports, access = secured(
+                ports, config.identity, RealDisk(config.access or config.identity)
+            )
         stores = LmdbStores(disk, folder, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 

@@ -61,8 +61,8 @@ class Tree:
 
     def __init__(self, kv: KeyValue) -> None:
         self.kv = kv
-        self.roots: set[int] = {ROOT}
-        """Directories that need no name: also that of a volume that is mounted by itself."""
+        self.mounted: int = ROOT
+        """The directory at the mount point. Like the root it needs no name."""
         self.state = State(kv)
         self.tables = self.state.tables
         self.tables.totals.version = NEWEST
@@ -155,11 +155,26 @@ class Tree:
         for key, _ in self.kv.scan(keys.numbered(records.PLACE, inode)):
             yield int.from_bytes(key[9:17], "big"), key[17:]
 
+    def mount(self, directory: int) -> None:
+        """This one is at the mount point. If its place is not known it counts as below the root,
+        where the search of a rename for the ancestors of a directory ends."""
+        self.mounted, known = directory, self.inode(directory)
+        if known is not None and not known.parent:
+            known.parent = ROOT
+            self.tables.inodes.put(known)
+
+    @property
+    def top(self) -> int:
+        """Where paths begin: at the root, or at a mounted volume whose place is not known."""
+        return self.mounted if self.place(self.mounted) is None else ROOT
+
     def path(self, inode: int) -> str:
         """The path of an inode within the mount, for people."""
         names: list[str] = []
         while inode != ROOT and len(names) < DEPTH_MAX:
             place = self.place(inode)
+            if place is None and inode == self.mounted:
+                break
             if place is None:
                 return "/".join([f"(inode {inode})", *reversed(names)])
             inode, name = place
@@ -198,6 +213,8 @@ class Tree:
         elif known.data_version != attributes.data_version and known.kind is Kind.FILE:
             self.replaced.add(number)
         inode = _inode(attributes, known)
+        if number == self.mounted:
+            inode.parent = inode.parent or ROOT  # see ``mount``
         self.tables.inodes.put(inode)
         self._seen[number] = attributes.change
         if known is not None and bool(known.xattrs) != attributes.has_xattrs:
@@ -464,7 +481,7 @@ class Tree:
 
     def check_name(self, inode: int) -> None:
         """An inode without any known name is forgotten soon."""
-        if inode not in self.roots and next(self._places(inode), None) is None:
+        if inode not in (ROOT, self.mounted) and next(self._places(inode), None) is None:
             self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:

@@ -7,10 +7,11 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, PUSHES_IN_FLIGHT_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import GetSessionLocks
-from ...fs.messages.meta import GetContent, Layout, ReportFailure
+from ...fs.messages.meta import GetContent, GetSpace, Layout, ReportFailure
 from ...fs.messages.places import ChunkPlace
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import FOREVER, Range
@@ -61,7 +62,7 @@ class Pusher:
                 if error.code is Code.FENCED:
                     await _raise_fence(self._backend.meta, file, error)
                     continue
-                if error.code not in PLACEMENT_ERRORS:
+                if error.code not in PLACEMENT_ERRORS and not await self._gets_room(error):
                     raise
                 if slot is not None:
                     self.lose(file, slot)
@@ -74,6 +75,13 @@ class Pusher:
                             file.unsynced.note(slot.place, start, end)
                         file.changes.arrived(start, end)
                     return
+
+    async def _gets_room(self, error: TideError) -> bool:
+        """Whether a write was refused only because the trash has not given its room back yet."""
+        if error.code is not Code.NO_SPACE:
+            return False
+        space = await send_quietly(self._backend, GetSpace(ROOT, was_refused=True))
+        return space is not None and space.grows_soon
 
     def _check_held(self, file: File) -> None:
         """SESSION_EXPIRED when another client may have written to the file since: its bytes must

@@ -211,7 +211,7 @@ class Control:
 
     @property
     def _paths(self) -> _Paths:
-        return _Paths("" if self._root == ROOT else self._parts.local.tree.path(self._root))
+        return _Paths(self._parts.local.tree.path(self._root).rstrip("/"))
 
     def _list_hoard(self, request: ListHoard) -> HoardLines:
         paths = self._paths

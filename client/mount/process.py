@@ -134,11 +134,11 @@ def _folder(options: MountOptions, point: str) -> AbstractContextManager[str]:
 async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
     """Without servers, the files on this machine must be those that the request is about."""
     point, addresses, cluster = request.point, request.addresses, client.meta.cluster
+    parts = client.disconnection
+    if parts is not None:
+        parts.local.tree.mount(request.root)  # before the first walk through the hoard
     try:
         await compare(ports.disk, request.options, point, addresses, request.root, cluster)
-        parts = client.disconnection
-        if parts is not None:
-            parts.local.tree.roots.add(request.root)
         if not cluster and parts and parts.local.tree.inode(request.root) is None:
             raise TideError(
                 Code.DISCONNECTED,

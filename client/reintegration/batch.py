@@ -31,7 +31,6 @@ from msgspec.structs import replace
 from ...fs.attributes import Attributes, Kind, was_only_marked
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.ids import ROOT
 from ...fs.limits import (
     INLINE_MAX_BYTES,
     MIB,
@@ -340,7 +339,7 @@ class Batches:
     def _known_near(self, inode: int, made: set[int]) -> int:
         """An inode in the same volume that the servers know."""
         while inode in made or self._numbers.is_only_here(inode):
-            inode, _ = self._tree.place(inode) or (ROOT, b"")
+            inode, _ = self._tree.place(inode) or (self._tree.top, b"")
         return inode
 
     # --- bytes

@@ -85,7 +85,7 @@ class Places:
 
     def path_of(self, inode: int) -> str:
         """The path of an inode as the changes up to now have left it."""
-        return "/" if inode == ROOT else self.path(*self.place(inode))
+        return "/" if inode == self._tree.top else self.path(*self.place(inode))
 
     # --- what is known
 

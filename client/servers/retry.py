@@ -19,6 +19,9 @@ from ...fs.ports.clock import Clock
 
 NS_PER_MS = 1_000_000
 
+ROOM_PATIENCE_MS = 120_000
+"""So long a write waits for the trash to be emptied."""
+
 PROMISE_RETRY_MS = 5
 PROMISE_RETRY_MAX_MS = 100
 PROMISE_RETRY_FACTOR = 1.25
@@ -54,11 +57,13 @@ class Retry:
 
     async def pause(self, error: TideError) -> None:
         """Return when it is time for the next attempt, or give up: TIMED_OUT on a soft mount, and
-        ``error`` itself when the bytes seem to be lost."""
+        ``error`` itself when the bytes seem to be lost, or no room comes."""
         tried_ms = (self._clock.monotonic_ns() - self._began_ns) // NS_PER_MS
         if self._timeout_ms is not None and tried_ms >= self._timeout_ms:
             raise _timed_out(tried_ms, str(error)) from error
         if error.code in _DATA_MISSING and tried_ms >= DATA_PATIENCE_MS:
+            raise error
+        if error.code is Code.NO_SPACE and tried_ms >= ROOM_PATIENCE_MS:
             raise error
         await trio.sleep(max(self._delays.next_ms(), error.delay_ms) / 1000)
 

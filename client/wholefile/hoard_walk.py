@@ -16,7 +16,6 @@ import trio
 
 from ...fs.attributes import Kind
 from ...fs.errors import TideError
-from ...fs.ids import ROOT
 from ...fs.limits import CONTENTS_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
 from ..disconnected.records import HoardEntry
 from ..disconnected.tree import KnownInode, Tree
@@ -118,7 +117,7 @@ class Walk:
 
     async def _resolve(self, path: str) -> int | None:
         """The inode of a path. All directories above it become complete."""
-        inode = int(ROOT)
+        inode = self._tree.top
         for name in filter(None, os.fsencode(path).split(b"/")):
             try:
                 await self._list(inode, [name])

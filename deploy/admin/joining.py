@@ -69,7 +69,7 @@ def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str
     )
     own = access.take_over(folder, enrolled.cluster)
     for member in file.members:
-        identity = trio.run(identify, _ports(), own, addresses[0], member.role)
+        identity = trio.run(identify, _ports(), own, addresses, member.role)
         access.keep_identity(folder / member.name, *identity)
     metaservers = file.of(METASERVER)
     data_folders.format_joining(folder, enrolled.cluster, metaservers)

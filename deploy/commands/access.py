@@ -1,4 +1,4 @@
-"""``tidefs access``: which other machines may use a cluster on this one."""
+"""``tidefs access``: which other machines may use a cluster."""
 
 import os
 import pwd
@@ -8,25 +8,25 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import click
-import msgspec
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.volumes import ListVolumes
-from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.identities import issue_identities
+from ..admin.letting_in import ask, check_closed, let_in, reached_at
 from ..admin.rpc_client import run_with_client
 from ..admin.session import Session
-from ..admin.target import observer_of, way_to
+from ..admin.target import Target, observer_of, way_to
 from ..admin.volumes import named
 from ..console import count, say, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster
-from ..local_cluster.cluster_file import new_server_id, write
+from ..local_cluster.cluster_file import new_server_id
 from ..local_cluster.folder import locked
 
-_TIME = re.compile(r"(\d+)([hd])")
+_TIME = re.compile(r"(\d{1,5})([hd])")
 _HOURS = {"h": 1, "d": 24}
 
 
@@ -34,12 +34,13 @@ _HOURS = {"h": 1, "d": 24}
 def access() -> None:
     """Let other machines use a cluster, and nobody else.
 
-    DIR is the folder of a cluster on this machine. Without `access enable`, everybody who can reach
-    its ports can read and change all files.
+    SOURCE is the folder of a cluster on this machine, or the addresses of its metaservers. Until it
+    is closed by `enable` or `issue`, everybody who can reach its ports can use all files.
     """
 
 
 _folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+_source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
 
 
@@ -60,15 +61,15 @@ def enable(folder: Path, address: str) -> None:
     folder decide.
     """
     folder = open_cluster(folder).folder
+    if address:
+        files.check_own_address(address)
     with locked(folder, say):
         cluster = open_cluster(folder)
         wanted = address or cluster.file.address
         if cluster.file.secured and wanted == cluster.file.address:
             click.echo(f"{folder}: only machines with access can use it already")
         else:
-            changed = msgspec.structs.replace(cluster.file, secured=True, address=wanted)
-            files.make_authority(folder, changed.cluster)
-            write(folder, changed)
+            changed = files.close(folder, cluster.file, wanted)
             _start_again(cluster, Cluster(folder, changed))
             click.echo(f"{folder}: only machines with access can use its ports from now on")
     if wanted:
@@ -95,6 +96,24 @@ def _start_again(before: Cluster, after: Cluster) -> None:
 
 @access.command()
 @_folder
+@click.argument("configs", metavar="CONFIG...", nargs=-1, required=True, type=click.Path())
+def issue(folder: Path, configs: tuple[str, ...]) -> None:
+    """Make identities for servers that run by configuration files.
+
+    DIR gets the authority of their cluster, unless it has it, and a folder for each server. You
+    become an owner of the cluster, who can let others in.
+    """
+    issued = issue_identities(folder, configs)
+    click.echo("\n".join(table([[config, str(made)] for config, made in issued.items()])))
+    click.echo(
+        'copy each folder to its server, write identity = "FOLDER" at the top of its file, and'
+        f" start it again\nkeep {folder} secret: who has it can let anybody in"
+        "\nlet a machine in:  tidefs access add HOST:PORT NAME"
+    )
+
+
+@access.command()
+@_source
 @_name
 @click.option("--for", "duration", metavar="TIME", help="How long it may come, such as 12h or 30d.")
 @click.option("--volume", metavar="NAME", help="It may use only this volume.")
@@ -105,7 +124,7 @@ def _start_again(before: Cluster, after: Cluster) -> None:
     help="It may do only what this user of this machine may, whoever works there, also as root.",
 )
 def add(
-    folder: Path,
+    source: str,
     name: str,
     duration: str | None,
     volume: str | None,
@@ -117,8 +136,8 @@ def add(
     It prints the command to be typed there. Its token works once, and the machine remembers what it
     gets for it. With a NAME that has access already, the old access ends.
     """
-    cluster = open_cluster(folder)
-    reached = reached_at(cluster)
+    target = Target(source)
+    reached = reached_at(target)
     until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
     uid, groups = (ANY_USER, []) if user is None else _user(user)
 
@@ -132,9 +151,9 @@ def add(
             uid=uid,
             groups=groups,
         )
-        return await let_in(session, cluster, access)
+        return await let_in(session, target, access)
 
-    click.echo(f"on {name}, once:  tidefs mount {ask(cluster, work)} MOUNTPOINT")
+    click.echo(f"on {name}, once:  tidefs mount {ask(target, work)} MOUNTPOINT")
     click.echo(f"later:  tidefs mount {reached} MOUNTPOINT")
 
 
@@ -155,24 +174,25 @@ def _seconds(text: str) -> int:
 
 
 @access.command("list")
-@_folder
-def list_all(folder: Path) -> None:
+@_source
+def list_all(source: str) -> None:
     """Show which machines have access."""
-    cluster = open_cluster(folder)
-    if not cluster.file.secured:
+    target = Target(source)
+    if target.cluster is not None and not target.cluster.file.secured:
         click.echo(
-            f"everybody who can reach the ports of {cluster.folder} has access; close them with"
-            f" `tidefs access enable {cluster.folder}`"
+            f"everybody who can reach the ports of {target.name} has access; close them with"
+            f" `tidefs access enable {target.name}`"
         )
         return
-    volumes = ask(cluster, lambda session: session.ask(ListVolumes())).volumes
+    check_closed(target)
+    volumes = ask(target, lambda session: session.ask(ListVolumes())).volumes
     names = {volume.root: volume.name for volume in volumes}
-    rows = [[access.name, _described(access), _limits(access, names)] for access in _all(cluster)]
+    rows = [[access.name, _described(access), _limits(access, names)] for access in _all(target)]
     click.echo("\n".join(table(rows)) if rows else "no other machine has access")
 
 
-def _all(cluster: Cluster) -> list[Access]:
-    return ask(cluster, lambda session: session.ask(ListAccess())).accesses
+def _all(target: Target) -> list[Access]:
+    return ask(target, lambda session: session.ask(ListAccess())).accesses
 
 
 def _described(access: Access) -> str:
@@ -198,17 +218,18 @@ def _limits(access: Access, volumes: dict[int, str]) -> str:
 
 
 @access.command()
-@_folder
+@_source
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-def remove(folder: Path, names: tuple[str, ...]) -> None:
+def remove(source: str, names: tuple[str, ...]) -> None:
     """Take access back. It ends within a second, also for who is connected."""
-    cluster = open_cluster(folder)
-    missing = ask(cluster, lambda session: _remove(session, names))
+    target = Target(source)
+    check_closed(target)
+    missing = ask(target, lambda session: _remove(session, names))
     removed = len(names) - len(missing)
     if removed:
         click.echo(f"{count(removed, 'machine has', 'machines have')} no access any more")
     if missing:
-        there = ", ".join(access.name for access in _all(cluster)) or "none"
+        there = ", ".join(access.name for access in _all(target)) or "none"
         raise Failure(Exit.WRONG, f"{', '.join(missing)}: no such machine; there are: {there}")
 
 

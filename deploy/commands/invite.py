@@ -9,34 +9,39 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.joining import join_servers, split_token
 from ..admin.letting_in import ask, let_in, reached_at
 from ..admin.sources import parse_source
+from ..admin.target import Target
 from ..console import count, say
 from ..exits import Exit, Failure
-from ..local_cluster.cluster import make_folder, open_cluster
+from ..local_cluster.access import check_own_address
+from ..local_cluster.cluster import make_folder
 from ..local_cluster.cluster_file import new_server_id
 from ..local_cluster.folder import is_cluster, locked
 from ..local_cluster.mount_refs import keep_running
 
 
 @click.command()
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
-@click.argument("name", metavar="NAME")
+@click.argument("source", metavar="SOURCE")
+@click.argument("name", metavar="[NAME]", default="")
 @click.option("--metaserver", "has_metaserver", is_flag=True, help="It will have a metaserver.")
 @click.option("--chunkserver", "has_chunkserver", is_flag=True, help="It will have a chunkserver.")
-def invite(folder: Path, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
-    """Invite the machine NAME to have servers of the cluster in DIR.
+def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
+    """Invite the machine NAME to have servers of the cluster SOURCE.
 
-    It prints the command to be typed there. The machine is trusted: it can use all files, and with
-    a metaserver it can let others in. `tidefs access remove` takes all of that back.
+    It prints the command to be typed there. The machine is trusted: it can use all files, until
+    `tidefs access remove`. With a metaserver it gets the key of the cluster's authority, which
+    cannot be taken back.
     """
     roles = [METASERVER] * has_metaserver + [CHUNKSERVER] * has_chunkserver
     if not roles:
         raise click.UsageError("say what it will have: --metaserver, --chunkserver, or both")
-    cluster = open_cluster(folder)
-    reached_at(cluster)
+    target = Target(source)
+    reached_at(target)
     servers = [(role, new_server_id()) for role in roles]
-    access = Access(new_server_id(), name, servers=servers)
-    source = ask(cluster, lambda session: let_in(session, cluster, access))
-    click.echo(f"on {name}, once:  tidefs join {source} DIR")
+    number = new_server_id()
+    name = name or f"server-{number:016x}"
+    access = Access(number, name, servers=servers)
+    invitation = ask(target, lambda session: let_in(session, target, access))
+    click.echo(f"on {name}, once:  tidefs join {invitation} DIR")
 
 
 @click.command()
@@ -60,6 +65,8 @@ def join(source_text: str, folder: Path, address: str) -> None:
         raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
     if is_cluster(folder):
         raise Failure(Exit.USAGE, f"{folder} has servers already: `tidefs up {folder}` starts them")
+    if address:
+        check_own_address(address)
     folder = make_folder(folder)
     with locked(folder, say):
         cluster = join_servers(token, source.addresses, folder, address)

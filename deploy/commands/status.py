@@ -20,12 +20,12 @@ from ..admin.cluster_report import (
 )
 from ..admin.connection_words import in_words
 from ..admin.group_view import GroupView, leader_status
+from ..admin.letting_in import authority_of
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import count, table
 from ..exits import Exit, failure_of
-from ..local_cluster.cluster import Cluster
 from ..local_cluster.mount_refs import live_refs
 
 
@@ -52,7 +52,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))
     else:
-        access = "" if target.cluster is None else _access(target.cluster)
+        access = _access(target, answers=exit_code in (Exit.OK, Exit.WRONG))
         click.echo("\n".join(_lines(report, access)))
     context.exit(exit_code)
 
@@ -91,10 +91,15 @@ def _look(target: Target) -> tuple[Report, Exit]:
     return report, exit_code
 
 
-def _access(cluster: Cluster) -> str:
-    """Who may use its ports; empty: it has none."""
-    if cluster.file.secured:
+def _access(target: Target, *, answers: bool) -> str:
+    """Who may use its ports; empty: it has none, or that is not known."""
+    cluster = target.cluster
+    if cluster is None and not (answers and target.addresses[0].startswith("tcp:")):
+        return ""
+    if authority_of(target):
         return "machines that were let in: `tidefs access list` shows them"
+    if cluster is None:
+        return "everybody who can reach its ports; to close them: see `tidefs access --help`"
     if not any(member.port for member in cluster.file.members):
         return ""
     return (

@@ -11,6 +11,7 @@ from ..admin.rpc_client import run_with_client
 from ..admin.target import observer_of, way_to
 from ..console import count, say
 from ..exits import Exit, Failure
+from ..local_cluster.access import check_own_address, close
 from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
 from ..local_cluster.cluster_file import Shape, check_shape
 from ..local_cluster.folder import is_cluster, locked
@@ -40,6 +41,13 @@ CHUNKSERVERS_DEFAULT = 3
     help=f"The number of copies of all data (default: {REPLICAS_DEFAULT}, or one on each"
     " chunkserver if there are fewer).",
 )
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="The address of this machine for others. The cluster then has a certificate authority, and"
+    " only machines that `tidefs access add` has let in can use its ports.",
+)
 @click.pass_context
 def up(
     context: click.Context,
@@ -47,6 +55,7 @@ def up(
     metaservers: int | None,
     chunkservers: int | None,
     replicas: int | None,
+    address: str,
 ) -> None:
     """Start a cluster on this machine. All its data is in the folder DIR.
 
@@ -57,11 +66,21 @@ def up(
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(folder):
         check_shape(_shape(*wanted))
+    if address:
+        check_own_address(address)
     folder = make_folder(folder)
     with locked(folder, say):
         cluster, made = open_or_create(folder, _shape(*wanted))
         if not made:
             _check_same(cluster, *wanted)
+        if address and made:
+            cluster = Cluster(folder, close(folder, cluster.file, address))
+        elif address and address != cluster.file.address:
+            raise Failure(
+                Exit.USAGE,
+                f"the cluster in {folder} was made without this address: `tidefs access enable"
+                f" {folder} --address {address}` changes that",
+            )
         keep_running(folder)
         started = cluster.start(say)
     _tell(cluster, started)
@@ -122,6 +141,8 @@ def _tell(cluster: Cluster, started: Started) -> None:
         if member.joining:
             say(cluster.joining_message(member))
     click.echo(f"mount it:  tidefs mount {cluster.folder} MOUNTPOINT")
+    if cluster.file.secured:
+        click.echo(f"share it:  tidefs access add {cluster.folder} NAME")
     click.echo(f"stop it:   tidefs down {cluster.folder}")
 
 

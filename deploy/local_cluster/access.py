@@ -1,10 +1,13 @@
 """The authority of a cluster on this machine, and the identities of its servers. Who else may use
 the cluster is in its state."""
 
+import socket
 from collections.abc import Sequence
+from ipaddress import ip_address
 from pathlib import Path
 
 import trio
+from msgspec.structs import replace
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from ...fs.access.keyring import IDENTITY, credentials_in
@@ -15,7 +18,8 @@ from ...fs.ports.network import Speaker
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import Authority, issue, new_authority, new_key, public_half
 from ...fs.tls.network import Credentials
-from .cluster_file import Member
+from ..exits import Exit, Failure
+from .cluster_file import ClusterFile, Member, write
 
 ACCESS = "access"
 CERTIFICATE, KEY = "certificate.pem", "key.pem"
@@ -30,14 +34,39 @@ def make_authority(folder: Path, cluster: str) -> None:
     """Make the authority of a cluster, unless it has one."""
     if not authority(folder):
         made = new_authority(cluster)
-        _write(folder / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)])
+        write_secrets(folder / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)])
+
+
+def check_own_address(host: str) -> None:
+    """Failure(USAGE): servers on this machine could not listen there, or not be found by it."""
+    try:
+        family, kind, _, _, place = socket.getaddrinfo(host.strip("[]"), 0)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(place)
+        is_usable = not ip_address(place[0]).is_unspecified
+    except (OSError, UnicodeError):
+        is_usable = False
+    if not is_usable:
+        raise Failure(
+            Exit.USAGE,
+            f"--address {host}: give a name or address of this machine, without a port, by which"
+            " the others reach it; `ip address` lists them",
+        )
+
+
+def close(folder: Path, file: ClusterFile, address: str) -> ClusterFile:
+    """From their next start the servers in a folder listen at this address, and speak TLS only."""
+    changed = replace(file, secured=True, address=address)
+    make_authority(folder, changed.cluster)
+    write(folder, changed)
+    return changed
 
 
 def identify(folder: Path, cluster: str, member: Member) -> None:
     """Give a server a new identity: a lost one may have had its name, with another number. On a
     machine without the authority's key it has got one when the machine joined."""
     speaker = Speaker(cluster, member.role, member.server)
-    own = _issued(folder, speaker)
+    own = issued(folder, speaker)
     if own is not None:
         keep_identity(folder / member.name, *own)
 
@@ -45,27 +74,27 @@ def identify(folder: Path, cluster: str, member: Member) -> None:
 def identify_owner(folder: Path, cluster: str, sockets: Path) -> None:
     """Put an identity beside the sockets: for who may use these, and needs a metaserver on another
     machine."""
-    own = _issued(folder, Speaker(cluster, CLIENT, OWNER))
+    own = issued(folder, Speaker(cluster, CLIENT, OWNER))
     if own is None:
         joined = folder / ACCESS / cluster
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     keep_identity(sockets, *own)
-    _write(sockets / IDENTITY, [(AUTHORITY, authority(folder).encode())])
+    write_secrets(sockets / IDENTITY, [(AUTHORITY, authority(folder).encode())])
 
 
 def keep_identity(folder: Path, certificate: bytes, key: bytes) -> None:
     """Write an identity into its place below a folder."""
-    _write(folder / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
+    write_secrets(folder / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
 
 
 def take_over(folder: Path, cluster: str) -> Credentials:
     """The identity that this machine has got for its servers. Its authority is theirs."""
     joined = credentials_in(folder / ACCESS / cluster)
-    _write(folder / ACCESS, [(AUTHORITY, joined.authority.encode())])
+    write_secrets(folder / ACCESS, [(AUTHORITY, joined.authority.encode())])
     return joined
 
 
-def _issued(folder: Path, speaker: Speaker) -> tuple[bytes, bytes] | None:
+def issued(folder: Path, speaker: Speaker) -> tuple[bytes, bytes] | None:
     """A certificate and its key; None: the authority's key is not here."""
     files = _files(folder)
     signing = files.text(AUTHORITY_KEY)
@@ -80,12 +109,13 @@ def _files(folder: Path) -> AuthorityFiles:
     return AuthorityFiles(RealDisk(str(folder / ACCESS)))
 
 
-def _write(folder: Path, files: Sequence[tuple[str, bytes]]) -> None:
+def write_secrets(folder: Path, files: Sequence[tuple[str, bytes]]) -> None:
+    """Write files, by name, into a folder that others cannot enter."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     disk = RealDisk(str(folder))
 
-    async def write() -> None:
+    async def write_all() -> None:
         for name, content in files:
             await replace_file(disk, name, [content])
 
-    trio.run(write)
+    trio.run(write_all)

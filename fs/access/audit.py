@@ -25,6 +25,7 @@ ACTS = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.SetSchedule),
+        snapshots.SetTrash,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),

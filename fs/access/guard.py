@@ -1,7 +1,9 @@
 """Who may speak with a server, by what it has proved under TLS.
 
 - A process on a Unix socket needs to prove nothing: its folder has permissions.
-- A server must be the one that its certificate names, and its machine must still have access.
+- A server must be the one that its certificate names, and the machine of a chunkserver must
+  still have access. A metaserver has the authority's key, so it would be no use to refuse it; and
+  a member that was down must listen to a leader of which it has never heard.
 - A client must be one that has access at this moment. It cannot ask what only servers or the owner
   of the cluster may, and a chunkserver only what its work needs (`rights.py`).
 - Who has no certificate can only ask for one, with a token.
@@ -18,18 +20,20 @@ import trio
 from ..errors import Code, TideError
 from ..messages.access import OWNER, Access
 from ..messages.base import Request
-from ..messages.hello import CHUNKSERVER, CLIENT
+from ..messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ..ports.clock import Clock
 from ..ports.network import STRANGER, Speaker
 from ..rpc.peer import Handler, Incoming, Peer
 from .audit import Audit
-from .rights import OF_CHUNKSERVERS, OF_STRANGERS, reserved
+from .rights import OF_CHUNKSERVERS, OF_STRANGERS, HiddenError, reserved
 
 LOOK_AGAIN_S = 1.0
 CONNECTIONS_MAX = 1_000
 """Of one machine. On each of them there is a limit for requests and bytes (`fs/rpc/connection.py`),
 so nobody can use up the memory of a server."""
-_REFUSALS = frozenset({Code.ACCESS_DENIED, Code.NOT_PERMITTED, Code.READ_ONLY, Code.WRONG_ROLE})
+_REFUSALS = frozenset(
+    {Code.ACCESS_DENIED, Code.NOT_PERMITTED, Code.READ_ONLY, Code.WRONG_ROLE, Code.NO_CAPABILITY}
+)
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +58,9 @@ class Guard:
             for peer in list(self._peers):
                 if peer.closed or peer.speaker is None:
                     del self._peers[peer]
-                elif self._access(peer.speaker) is None:
+                elif (access := self._access(peer.speaker)) is not None:
+                    self._peers[peer] = access
+                else:
                     log.info("%s has no access any more", peer.name)
                     peer.close("this machine has no access any more")
             await trio.sleep(LOOK_AGAIN_S)
@@ -98,7 +104,8 @@ class Guard:
 
     def _access(self, speaker: Speaker) -> Access | None:
         """What somebody may do at this moment; None: nothing."""
-        if speaker.number == OWNER or (speaker.role != CLIENT and not speaker.machine):
+        machine = speaker.number if speaker.role == CLIENT else speaker.machine
+        if machine == OWNER or speaker.role == METASERVER:
             return Access(OWNER, "")  # it is with the authority
         access = self._admission(speaker)
         if access is None or 0 < access.until_s <= self._clock.wall_ns() // 10**9:
@@ -114,13 +121,25 @@ class Guard:
                 return handler(incoming)
             try:
                 self._check_request(peer, peer.speaker, incoming.request)
-                return handler(incoming)
+                later = handler(incoming)
             except TideError as error:
-                if error.code in _REFUSALS:
-                    self._audit.refused(peer, self._name_of(peer), incoming.request, str(error))
+                self._note(incoming, error)
                 raise
+            return None if later is None else self._noting(incoming, later)
 
         return guarded
+
+    async def _noting(self, incoming: Incoming, later: Awaitable[None]) -> None:
+        try:
+            await later
+        except TideError as error:
+            self._note(incoming, error)
+            raise
+
+    def _note(self, incoming: Incoming, error: TideError) -> None:
+        if error.code in _REFUSALS or isinstance(error, HiddenError):
+            peer = incoming.peer
+            self._audit.refused(peer, self._name_of(peer), incoming.request, str(error))
 
     def _name_of(self, peer: Peer) -> str:
         access = self._peers.get(peer)

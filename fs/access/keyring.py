@@ -20,7 +20,7 @@ import msgspec
 from ..errors import Code, TideError
 from ..messages.access import Enrolled
 from ..ports.network import Listener, Network, Stream
-from ..tls.network import Credentials, TlsNetwork
+from ..tls.network import NEW_IDENTITY, Credentials, TlsNetwork
 
 FOLDER = "tidefs/identities"
 LIMITS = "limits"
@@ -58,7 +58,9 @@ class Keyring:
         return msgspec.json.decode((folder / LIMITS).read_bytes(), type=Limits)
 
     def _folder_for(self, address: str) -> Path | None:
-        for listed in sorted(self._folder.glob("*/addresses")):
+        """The newest one: another cluster may have had the address before."""
+        lists = self._folder.glob("*/addresses")
+        for listed in sorted(lists, key=lambda one: one.stat().st_mtime_ns, reverse=True):
             if address in listed.read_text().splitlines():
                 return listed.parent
         return None
@@ -68,7 +70,9 @@ class Keyring:
         folder = self._folder / enrolled.cluster
         limits = Limits(enrolled.volume, enrolled.read_only)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        addresses = "".join(f"{address}\n" for address in at)
+        listed = folder / "addresses"
+        known = listed.read_text().splitlines() if listed.exists() else []
+        addresses = "".join(f"{address}\n" for address in dict.fromkeys([*at, *known]))
         for name, content in (
             ("addresses", b""),  # the others belong together
             ("authority.pem", authority),
@@ -86,15 +90,23 @@ class Keyring:
             new.replace(folder / name)
 
 
-def credentials_in(folder: Path) -> Credentials:
-    """The identity in a folder."""
+def credentials_in(folder: Path, authority: str = "") -> Credentials:
+    """The identity in a folder. ``authority``: unless that is there, too. BAD_CONFIG."""
     key = folder / "key.pem"
-    if key.stat().st_mode & 0o077:
+    try:
+        mode = key.stat().st_mode
+        authority = authority or (folder / "authority.pem").read_text(errors="replace")
+    except OSError as error:
+        raise TideError(
+            Code.BAD_CONFIG, f"{error.filename}: {error.strerror}; {NEW_IDENTITY}"
+        ) from None
+    if not authority:  # without one, any server would be believed
+        raise TideError(Code.BAD_CONFIG, f"{folder}/authority.pem is empty; {NEW_IDENTITY}")
+    if mode & 0o077:
         raise TideError(
             Code.BAD_CONFIG,
             f"others can read {key}, which proves who this machine is: `chmod 600 {key}`",
         )
-    authority = (folder / "authority.pem").read_text()
     return Credentials(str(folder / "certificate.pem"), str(key), authority)
 
 

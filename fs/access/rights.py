@@ -6,6 +6,7 @@ lets a request through only if it is named here. Over a Unix socket everything m
 
 from typing import Any
 
+from ..errors import TideError
 from ..messages import (
     access,
     check,
@@ -25,50 +26,29 @@ from ..messages.base import METHODS, Request
 OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol})
 """What somebody without an identity may ask."""
 
-OF_CLIENTS = frozenset(
+OF_ALL_CLIENTS = frozenset(
     {
         *(meta.Lookup, meta.GetAttributes, meta.ReadLink, meta.ReadDirectory, meta.ListXattrs),
         *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
-        *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents, names.FindNames),
+        *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents),
         *(meta.OpenSession, meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
         *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
         *(meta.Commit, meta.CreateUnnamed, meta.Punch, meta.NoteReadings, meta.Publish),
         *(modlog.BeginLog, modlog.Reintegrate),
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
-        locks.ListLocks,
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
-        *(volumes.ListVolumes, volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume),
-        volumes.RemoveVolume,
-        *(
-            snapshots.CreateSnapshot,
-            snapshots.RemoveSnapshot,
-            snapshots.ListSnapshots,
-            snapshots.ListChanges,
-        ),
-        *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
-        *(raft.GetMember, raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership),
-        *(raft.GetMetrics, access.Identify),
-        *(check.CheckCopies, check.ReadCopies, check.ListDamage),
-        *(check.CheckState, check.RepairState),
-        *(chunkservers.ListChunkservers, chunkservers.DrainChunkservers),
-        chunkservers.ForgetChunkservers,
+        *(volumes.ListVolumes, raft.GetMember),
     }
 )
-
 
 OF_THE_UNLIMITED = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
         *(names.FindNames, locks.ListLocks),
-        *(
-            snapshots.CreateSnapshot,
-            snapshots.RemoveSnapshot,
-            snapshots.ListSnapshots,
-            snapshots.ListChanges,
-        ),
+        *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.ListSnapshots),
         *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
         *(check.CheckCopies, check.ReadCopies, check.ListDamage),
         *(check.CheckState, check.RepairState),
@@ -78,6 +58,8 @@ OF_THE_UNLIMITED = frozenset(
     }
 )
 """What a client may not ask whose access is limited to a volume, to reading, or to one user."""
+
+OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
 
 OF_OWNERS = frozenset({access.ListAccess, access.AddAccess, access.RemoveAccess})
 """What only the owner of the cluster may ask."""
@@ -92,13 +74,20 @@ OF_CHUNKSERVERS = frozenset(
 """What a chunkserver may ask: who has taken one over has the bytes there, but not the names."""
 
 
+_WITH_OWNERS = OF_CLIENTS | OF_OWNERS
+
+
+class HiddenError(TideError):
+    """A refusal that the client is to take for a missing inode."""
+
+
 def reserved(request: Request[Any], of: access.Access | None) -> str | None:
     """The name of what a client with this access may not ask: the request, or a step of it."""
     allowed = OF_CLIENTS
     if of is None or of.is_limited:
-        allowed -= OF_THE_UNLIMITED
+        allowed = OF_ALL_CLIENTS
     elif of.is_owner:
-        allowed |= OF_OWNERS
+        allowed = _WITH_OWNERS
     kinds = [type(request)]
     if isinstance(request, meta.Compound):
         kinds += [METHODS[step.method] for step in request.steps if step.method in METHODS]

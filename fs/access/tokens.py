@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import b32decode, b32encode
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 import trio
@@ -59,8 +60,7 @@ def parse_token(text: str) -> Token:
 
 async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: Keyring) -> Enrolled:
     """Get an identity from the cluster at these addresses, and keep it."""
-    address = addresses[0]
-    told = await _ask(ports, Credentials("", "", ""), address, GetAuthority())
+    address, told = await _ask_any(ports, Credentials("", "", ""), addresses, GetAuthority())
     authority = told.certificate
     if fingerprint(authority)[:FINGERPRINT_BYTES] != token.fingerprint:
         raise TideError(
@@ -74,12 +74,25 @@ async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: K
     return enrolled
 
 
-async def identify(ports: Ports, own: Credentials, address: str, role: str) -> tuple[bytes, bytes]:
+async def identify(
+    ports: Ports, own: Credentials, addresses: Sequence[str], role: str
+) -> tuple[bytes, bytes]:
     """Get an identity for a server of this machine, whose own identity allows that: the certificate
     and the key."""
     key = new_key()
-    found = await _ask(ports, own, address, Identify(role, public_half(key)))
+    _, found = await _ask_any(ports, own, addresses, Identify(role, public_half(key)))
     return found.certificate, key
+
+
+async def _ask_any(
+    ports: Ports, credentials: Credentials, addresses: Sequence[str], request: Request[R]
+) -> tuple[str, R]:
+    """The first address where a question is answered, and the answer."""
+    *others, last = addresses
+    for address in others:
+        with suppress(TideError):  # that metaserver may be down
+            return address, await _ask(ports, credentials, address, request)
+    return last, await _ask(ports, credentials, last, request)
 
 
 async def _ask(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:

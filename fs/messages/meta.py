@@ -124,6 +124,8 @@ class Space(Message):
     inodes: int
     free_inodes: int = -1
     by_quota: bool = False
+    grows_soon: bool = False
+    """Deleted files are about to give their room back."""
 
 
 class SessionOpened(Message):
@@ -257,6 +259,8 @@ class GetSpace(Request[Space]):
     space of the cluster."""
 
     inode: int = ROOT
+    was_refused: bool = False
+    """A write has just got NO_SPACE: the reply has ``grows_soon``."""
 
 
 @method(0x0108)

@@ -19,6 +19,8 @@ from ..messages.hello import CLIENT
 from ..ports.network import STRANGER, Listener, Network, Stream
 from .stream import PlainError, TlsStream
 
+NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"
+
 log = logging.getLogger(__name__)
 
 
@@ -45,9 +47,10 @@ class Credentials(NamedTuple):
                 context.verify_mode = ssl.CERT_NONE
             if self.certificate:
                 context.load_cert_chain(self.certificate, self.key)
-        except (OSError, ValueError) as error:
+        except (OSError, TypeError, ValueError) as error:
             raise TideError(
-                Code.BAD_CONFIG, f"{self.certificate} and {self.key} cannot be used: {error}"
+                Code.BAD_CONFIG,
+                f"{self.certificate} and {self.key} cannot be used ({error}); {NEW_IDENTITY}",
             ) from None
         if is_server:
             context.num_tickets = 0  # connections last long, and each proves its own identity

@@ -24,6 +24,8 @@ new keys, and other connections wait for as long as that is decrypted."""
 ANSWERS_MAX_BYTES = 64 * KIB
 """How much OpenSSL may have to say by itself to who does not read it."""
 
+_REMEDY = "check the address, or get a new token by `tidefs access add`"
+
 PLAIN_START = b"TIDE"
 """How a connection without TLS begins (`fs/rpc/frames.py`)."""
 
@@ -168,9 +170,9 @@ class TlsStream:
         if isinstance(error, ssl.SSLEOFError):
             reason = "the other side has closed the connection"
         elif isinstance(error, ssl.SSLCertVerificationError):
-            reason = f"it is not of this cluster ({error.verify_message})"
+            reason = f"it is not of this cluster ({error.verify_message}); {_REMEDY}"
         elif "unknown ca" in reason:
-            reason = "the identity of this machine is not of that cluster"
+            reason = f"the identity of this machine is not of that cluster; {_REMEDY}"
         return TideError(Code.DISCONNECTED, f"no TLS with {self.remote}: {reason}")
 
 

@@ -43,10 +43,10 @@ class Layouts:
         chunks: ChunkManager,
         capabilities: Capabilities,
         check_alive: Callable[[int], None],
-        frees_space: Callable[[int], bool],
+        frees_space: Callable[[], bool],
     ) -> None:
         """``check_alive`` raises SESSION_EXPIRED when a session has ended. ``frees_space``: whether
-        the volume of an inode is about to have more room."""
+        deleted files are about to give room back."""
         self._state = state
         self._chunks = chunks
         self._capabilities = capabilities
@@ -205,7 +205,7 @@ class Layouts:
         try:
             self._state.check_room(inode)
         except TideError:
-            if not self._frees_space(inode):
+            if not self._frees_space():
                 raise
 
     def _granted(self, reservation: Reservation) -> Grant | None:

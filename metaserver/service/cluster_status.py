@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.messages.meta import ServerStatus, Space, Status
+from ...fs.messages.meta import GetSpace, ServerStatus, Space, Status
 from ...fs.messages.volumes import Volume
 from ...fs.ports.clock import elapsed_ns
 from ...fs.process.quantities import format_size
@@ -60,37 +60,37 @@ class IncidentLog:
         return [i for i in self._incidents if now_ns - i.at_ns < REPORTED_FOR_NS]
 
 
-def space(leader: Leader, inode: int) -> Space:
+def space(leader: Leader, request: GetSpace) -> Space:
     """See ``GetSpace``. What is in the trash counts as free: it goes as soon as room is needed."""
     trash = leader.state.tables.trash
-    volume = leader.state.volume_of(inode)
+    volume = leader.state.tables.volumes.without_trash(leader.state.volume_of(request.inode))
     copies = max(1, leader.state.copies_in(volume.root))
     servers = leader.chunks.servers.all()
     total_bytes = sum(server.total_bytes for server in servers) // copies
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // copies
     free_bytes = min(total_bytes, free_bytes + trash.stored_bytes())
-    free_inodes, by_quota, in_trash = -1, False, trash.of(volume.root)
+    free_inodes, by_quota = -1, False
     if volume.bytes_max:
         total_bytes = volume.bytes_max
-        left_bytes = max(0, total_bytes - volume.stored_bytes + in_trash.stored_bytes)
+        left_bytes = max(0, total_bytes - volume.stored_bytes)
         by_quota = left_bytes <= free_bytes
         free_bytes = min(free_bytes, left_bytes)
     if volume.inodes_max:
-        free_inodes = max(0, volume.inodes_max - volume.inodes + in_trash.inodes)
-    used_inodes = volume.inodes - in_trash.inodes
-    return Space(total_bytes, free_bytes, used_inodes, free_inodes, by_quota)
+        free_inodes = max(0, volume.inodes_max - volume.inodes)
+    grows_soon = request.was_refused and leader.trash.gives_room
+    return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
 
 
 def status(leader: Leader, view: MemberView, incidents: IncidentLog) -> Status:
     """For `tidefs status`."""
-    totals = leader.state.totals
+    totals, trash = leader.state.totals, leader.state.tables.trash
     return Status(
         cluster=totals.cluster,
         term=leader.term,
         applied_index=totals.applied_index,
         sessions=len(leader.state.sessions()),
-        inodes=totals.inodes,
-        stored_bytes=totals.stored_bytes,
+        inodes=totals.inodes - trash.inodes(),
+        stored_bytes=totals.stored_bytes - trash.stored_bytes(),
         replicas_wanted=totals.replicas,
         chunks=totals.chunks,
         chunks_missing_copies=leader.maintenance.summary.chunks,
@@ -106,6 +106,8 @@ def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
     """What is worth knowing, and no problem."""
     for volume in leader.state.volumes():
         yield from _quota_notes(volume)
+    if stored_bytes := leader.state.tables.trash.stored_bytes():
+        yield f"deleted files take {format_size(stored_bytes)} in the trash, until room is needed"
     yield from draining.notes(leader)
     if note := view.storage_note():
         yield note

@@ -104,7 +104,6 @@ class Leader:
             self.coherence,
             self.volume_remover,
             self.snapshot_keeper,
-            self.trash,
         )
 
     async def begin(self) -> None:
@@ -124,14 +123,6 @@ class Leader:
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_keeper.run)
             nursery.start_soon(self.trash.run)
-
-    def frees_space(self, inode: int) -> bool:
-        """Whether the volume of an inode is about to have more room: files were just deleted, or
-        its trash is emptied."""
-        found = self.state.tables.inodes.get(inode)
-        return self.sessions.orphans.frees_space or (
-            found is not None and self.trash.make_room(found.volume)
-        )
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]

@@ -28,7 +28,6 @@ from ..sessions.orphan_reaper import REAP_PATIENCE_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
 from .snapshot_schedule import SnapshotKeeper
-from .trash_keeper import TrashKeeper
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
@@ -74,7 +73,6 @@ class Mutations:
         coherence: Coherence,
         volume_remover: VolumeRemover,
         snapshot_keeper: SnapshotKeeper,
-        trash: TrashKeeper,
     ) -> None:
         self._state = state
         self._driver = driver
@@ -84,7 +82,6 @@ class Mutations:
         self._coherence = coherence
         self._volume_remover = volume_remover
         self._snapshot_keeper = snapshot_keeper
-        self._trash = trash
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -212,18 +209,9 @@ class Mutations:
         try:
             self._state.precheck(request, payload, mutation.session)
         except TideError as error:
-            if error.code is Code.OVER_QUOTA and (
-                self._may_fit_soon(mutation) or self._trash.make_room(self._volume_of(request))
-            ):
+            if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
-
-    def _volume_of(self, request: Change[Any]) -> int:
-        """The volume that a change is about, 0: none."""
-        steps = _steps(request)
-        numbers = [getattr(step, "inode", 0) or getattr(step, "parent", 0) for step in steps]
-        found = [self._state.tables.inodes.get(number) for number in numbers if number]
-        return next((inode.volume for inode in found if inode is not None), 0)
 
     def _may_fit_soon(self, mutation: Mutation) -> bool:
         """Whether files that were just deleted are about to give room back, as they do at once on a

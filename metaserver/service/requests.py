@@ -35,7 +35,8 @@ from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered
 from ..state.entries import EndSession, StartSession
 from ..state.read_requests import READS, Answer, content, opened
-from .authorization import Authorization, own_nonce
+from ..state.tables.sessions import nonce_of
+from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration
 from .cluster_status import Incident, IncidentLog, space, status
 from .compound import Execution, parse
@@ -74,7 +75,7 @@ class Service:
             leader.chunks,
             leader.capabilities,
             self._check_alive,
-            leader.frees_space,
+            lambda: leader.sessions.orphans.frees_space,
         )
         self._authorization = Authorization(leader.state)
         self._incidents = IncidentLog()
@@ -88,7 +89,7 @@ class Service:
             meta.Release: self._release,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
-            meta.GetSpace: lambda request, caller: Answer(space(leader, request.inode)),
+            meta.GetSpace: lambda request, caller: Answer(space(leader, request)),
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,
             CheckCopies: lambda request, caller: Answer(
@@ -140,7 +141,11 @@ class Service:
         message, payload = answer
         if isinstance(message, Volumes):
             message = self._authorization.visible(incoming.peer, message)
-        if type(incoming.request) is not Claim and not _tells_of_trash(incoming.request, message):
+        request = incoming.request
+        number = getattr(request, "inode", 0) or getattr(request, "parent", 0)
+        if is_in_trash(number):
+            self._leader.trash.note_use(number)
+        if type(request) is not Claim and not _tells_of_trash(request, number, message):
             message = self._recalls.promised(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
 
@@ -190,7 +195,15 @@ class Service:
         self, request: Request[Any], caller: Caller, answer: Callable[[], Answered]
     ) -> Answered:
         session = self._connections.session_on(caller.peer)
-        return self._coherence.read(session, request, answer)
+        access = self._authorization.limits(caller.peer)
+        if access is None:
+            return self._coherence.read(session, request, answer)
+
+        def checked() -> Answered:  # what is recalled first may change the permissions
+            self._authorization.check_read(access, request)
+            return answer()
+
+        return self._coherence.read(session, request, checked)
 
     # --- compounds ---------------------------------------------------------------------------
 
@@ -300,7 +313,7 @@ class Service:
 
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
-        nonce = request.nonce if access is None else own_nonce(access, request.nonce)
+        nonce = nonce_of(request.nonce, 0 if access is None else access.number)
         entry = StartSession(nonce, request.host, request.pid, request.promises)
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
@@ -334,7 +347,11 @@ class Service:
             self._sessions.renew(request.session)
             self._resuming[caller.peer] = request
             return self._alive()
-        self._leader.resume(request.session, request.open_inodes, request.reserved)
+        reserved = request.reserved
+        if self._authorization.limits(caller.peer) is not None:
+            # It is not believed: these could be the chunks of others. It writes its bytes again.
+            reserved = [one for one in reserved if one[2] in self._chunks.reservations]
+        self._leader.resume(request.session, request.open_inodes, reserved)
         self._bind(caller.peer, request.session)
         for inode in request.claims:
             if not self._sessions.promises.reclaim(request.session, inode):
@@ -423,13 +440,12 @@ def _as_answer(outcome: Message | TideError) -> Answer:
     return Answer(outcome)
 
 
-def _tells_of_trash(request: Request[Any], reply: Message) -> bool:
+def _tells_of_trash(request: Request[Any], number: int, reply: Message) -> bool:
     """Whether the answer is about names in the trash. They appear there without a recall, as soon
     as nobody has their files open any more. Files in the trash do not change."""
-    number = getattr(request, "inode", 0) or getattr(request, "parent", 0)
     if type(request) is meta.Lookup:
         return is_in_trash(number) or request.name == TRASH_NAME
-    if type(number) is not int or not is_in_trash(number):
+    if not is_in_trash(number):
         return False
     return type(reply) is meta.Listing or (
         type(reply) is meta.Node and reply.attributes.kind is Kind.DIRECTORY

@@ -132,6 +132,9 @@ class History:
     def _delete(self, key: bytes) -> bool:
         if key[0] in _KEPT:
             self._keep(key)
+            kept = keys.kept(self._newest, key)
+            if self._newest == self.epochs[-1] and self._kv.get(kept) == _ABSENT:
+                self._kv.delete(kept)  # what came and went between two snapshots takes no room
         return self._kv.delete(key)
 
     def _keep(self, key: bytes) -> None:

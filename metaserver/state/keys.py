@@ -13,7 +13,8 @@
 | ``D`` inode, place         | place: what is cut off ends before it      |
 | ``t`` inode, chunk index   | handle that a truncation took away there   |
 | ``c`` chunk handle         | ChunkRecord                                |
-| ``o`` inode                | an orphan: 1: may get a name, 2: in trash  |
+| ``o`` inode                | an orphan; 1: it may get a name            |
+| ``y`` inode                | nothing: it is in the trash                |
 | ``s`` session              | (nonce, host, pid, started_ns)             |
 | ``n`` nonce                | session                                    |
 | ``r`` session, slot        | SlotRecord                                 |
@@ -67,6 +68,7 @@ SCHEDULE = b"Y"
 BIN = b"G"
 BINNED = b"J"
 TRASH = b"f"
+TRASHED = b"y"
 PINNED = b"p"
 HELD = b"h"
 WAITING = b"w"

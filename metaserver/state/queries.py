@@ -280,7 +280,8 @@ class Queries:
 
     def volumes(self) -> list[Volume]:
         """All volumes, the one that holds the root of the tree first."""
-        return [described(one, self.mounted_in(one.root)) for one in self.tables.volumes.all()]
+        found = map(self.tables.volumes.without_trash, self.tables.volumes.all())
+        return [described(one, self.mounted_in(one.root)) for one in found]
 
     def check_room(self, inode: int) -> None:
         """OVER_QUOTA when the volume of a file is full."""

@@ -19,7 +19,6 @@ from ...fs.messages.snapshots import ListSnapshots, Schedule, Snapshot, Snapshot
 from ...fs.snapshot_inodes import (
     DIRECTORY,
     NAME,
-    TRASH,
     inode_in,
     is_in_snapshot,
     is_in_trash,
@@ -27,7 +26,6 @@ from ...fs.snapshot_inodes import (
 )
 from .history import SnapshotRecord
 from .machine import State
-from .operations.trash import bin_with
 from .records import FileChunk
 from .tables.chunks import NO_CUT
 from .tables.dentries import FIRST_COOKIE, printable
@@ -57,18 +55,6 @@ def snapshot_with(state: State, number: int) -> SnapshotRecord:
     if found is None:
         raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
     return found
-
-
-def inode_with(state: State, number: int) -> Inode | None:
-    """The inode with a number, also of one in a snapshot. ``.snapshots`` is like its directory."""
-    if not is_in_snapshot(number):
-        return state.tables.inodes.get(number)
-    snapshot, inode = split(number)
-    if snapshot > TRASH:
-        return state.tables.trash.inode(bin_with(state.tables, snapshot), inode)
-    if snapshot not in (DIRECTORY, TRASH):
-        state = state.at(snapshot_with(state, snapshot))
-    return state.tables.inodes.get(inode)
 
 
 def attributes_of(state: State, number: int) -> Attributes:

@@ -4,6 +4,7 @@
 in that are the names with the directories that led to them.
 """
 
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -11,9 +12,11 @@ import msgspec
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in, split
+from .keys import NUMBER_MAX
 from .machine import State
 from .operations.trash import bin_with
 from .tables.dentries import FIRST_COOKIE, printable
@@ -107,12 +110,14 @@ def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) ->
 def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirectory) -> meta.Listing:
     if directory.kind is not Kind.DIRECTORY:
         raise TideError(Code.NOT_A_DIRECTORY, f"inode {directory.number}")
-    found = state.tables.trash.listing(where, directory.number, request.cookie)
+    if not 0 <= request.cookie <= NUMBER_MAX:
+        raise TideError(Code.INVALID, f"cookie {request.cookie}")
+    most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
+    found = islice(state.tables.trash.listing(where, directory.number, request.cookie), most + 1)
     entries = [
         meta.DirectoryEntry(listed.name, listed.cookie, in_bin(inode.attributes(), where))
         for listed, inode in found
     ]
-    most = max(1, request.count_max)
     here = in_bin(directory.attributes(), where)
     return meta.Listing(here, entries[:most], end=len(entries) <= most)
 

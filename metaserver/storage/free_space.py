@@ -7,13 +7,23 @@ from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS, MIB
+from ...fs.messages.access import RemoveAccess
 from ...fs.messages.base import Message
 from ...fs.messages.locks import Unlock, Withdraw
 from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unlink
 from ...fs.messages.modlog import Reintegrate
+from ...fs.messages.snapshots import RemoveSnapshot
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
-from ..state.entries import DoubtChunks, EndSession, Noop, Reap, ReserveHandles, StartSession
+from ..state.entries import (
+    DoubtChunks,
+    EmptyBin,
+    EndSession,
+    Noop,
+    Reap,
+    ReserveHandles,
+    StartSession,
+)
 
 LOOK_EVERY_NS = 100 * 10**6
 
@@ -29,6 +39,9 @@ _FREES_SPACE = (
     DoubtChunks,
     EndSession,
     Reap,
+    EmptyBin,
+    RemoveSnapshot,
+    RemoveAccess,
     # A client that wants to delete needs a session first, and a leader must be able to begin its
     # term.
     StartSession,

@@ -36,7 +36,6 @@ def random_acl(randomness, mode):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="acts as several users")
 def test_directories_as_the_kernel_has_it(tmp_path):
-    """Files differ on purpose: their owner may always use them."""
     randomness, made = random.Random(4), []
     tmp_path.chmod(0o755)
     for number in range(60):
@@ -61,9 +60,9 @@ def test_directories_as_the_kernel_has_it(tmp_path):
             assert mine == answers, (uid, attributes, acl)
 
 
-def test_the_owner_of_a_file_may_use_it_and_the_superuser_everything():
+def test_the_superuser_may_do_everything():
     file = Attributes(5, Kind.FILE, 0, 1, 1000, 1000, *(0,) * 8)
-    assert permits(User(1000, ()), READ | WRITE, file, None)
+    assert not permits(User(1000, ()), READ | WRITE, file, None)
     assert permits(User(0, ()), READ | WRITE | SEARCH, file, None)
     assert not permits(User(1001, (1000,)), READ, file, None)
     assert User(1000, ()).owns(file)

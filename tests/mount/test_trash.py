@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.local_cluster.cluster_file import read, write
 
 from .test_snapshots import grow, look
 
@@ -67,7 +68,7 @@ def test_a_replaced_file_comes_back(make_cluster, thrown_away):
     assert thrown_away(point, "report").read_text() == "the work of a week"
 
 
-def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command):
+def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command, wait_until):
     cluster = make_cluster()
     tidefs_command("volume", "create", cluster.folder, "team", "--quota", "10MiB")
     team = cluster.mount() / "team"
@@ -77,6 +78,34 @@ def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command):
         if turn < 3:
             (team / "film").unlink()
     (team / "more").write_bytes(b"m" * MIB)
+    wait_until(lambda: not hours(team))
+
+
+def test_what_is_moved_back_does_not_push_the_rest_out(make_cluster, thrown_away):
+    cluster = make_cluster()
+    cluster.call("volume", "create", cluster.folder, "team", "--quota", "10MiB")
+    team = cluster.mount() / "team"
+    (team / "films").mkdir()
+    for number in range(4):
+        (team / "films" / str(number)).write_bytes(bytes([number]) * 2 * MIB)
+    seen = look(team / "films")
+    shutil.rmtree(team / "films")
+    subprocess.run(["mv", thrown_away(team, "films", *seen), team], check=True)
+    assert look(team / "films") == seen
+
+
+def test_full_chunkservers_get_the_room_of_the_trash(embedded):
+    embedded.up("--chunkservers", 1)
+    embedded.down()
+    file = read(embedded.folder)
+    file.chunkserver["capacity"] = "300MiB"
+    write(embedded.folder, file)
+    point = embedded.mount()
+    for name in ("first", "second"):
+        film = point / name
+        copy = ["dd", "if=/dev/zero", f"of={film}", "bs=1M", "count=170", "conv=fsync"]
+        subprocess.run(copy, check=True)
+        film.unlink()
 
 
 def test_no_trash_when_none_is_wanted(make_cluster, tidefs_command):

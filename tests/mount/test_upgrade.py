@@ -10,40 +10,17 @@ import pytest
 from tidefs.deploy.local_cluster.cluster_file import read
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS, LiveCluster
+from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
 from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
 
 SERVERS = ("chunk-1", "meta-1", "meta-2", "meta-3", "chunk-2", "chunk-3")
 """In this order each kind meets the other one of both releases."""
-AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
-
-
-class Laptop:
-    """A machine with a host name of its own, so that its mount uses TCP."""
-
-    def __init__(self, folder, name):
-        self.name = name
-        self.folder = folder / name
-        self.point = self.folder / "files"
-        self.point.mkdir(parents=True)
-
-    def mount(self, release, source, *options):
-        """``tidefs mount`` of a release: a folder, or None for this one."""
-        path = {} if release is None else {"PYTHONPATH": str(release)}
-        done = subprocess.run(
-            [*AS_ANOTHER, self.name, *TIDEFS, "mount", source, self.point, *options],
-            env={**os.environ, "XDG_CONFIG_HOME": str(self.folder), **path},
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
 
 
 class Program:

@@ -39,9 +39,10 @@ class Files:
         self._xattrs = InStep(self._kv, keys.XATTR)
         self._dropped = InStep(self._kv, keys.DROPPED)
         self._orphans = InStep(self._kv, keys.ORPHAN)
+        self._trashed = InStep(self._kv, keys.TRASHED)
         self._all = (
             *(self._names, self._lines, self._inline, self._map),
-            *(self._xattrs, self._dropped, self._orphans),
+            *(self._xattrs, self._dropped, self._orphans, self._trashed),
         )
 
     def findings(self) -> Iterator[Finding]:
@@ -56,7 +57,7 @@ class Files:
         """Compare its fields with those that it should have."""
         number, right = inode.number, replace(inode)
         self._usage.add(inode)
-        is_orphan = len([*self._orphans.of(number)]) > 0
+        is_orphan = len([*self._orphans.of(number), *self._trashed.of(number)]) > 0
         if is_orphan == (inode.links > 0):
             self._counted.suspect(number)  # which of the two is wrong depends on its names
         right.size, right.change = max(0, inode.size), max(1, inode.change)
@@ -159,7 +160,7 @@ class Files:
             elif not chunk.is_detached:
                 has_bytes = True
         is_cut = self._tables.chunks.map.has_generations(number)
-        for table in (self._xattrs, self._orphans, self._dropped):
+        for table in (self._xattrs, self._orphans, self._trashed, self._dropped):
             for key, packed in table.of(number):
                 if table is not self._dropped or not is_cut:
                     _add(others, key, packed)

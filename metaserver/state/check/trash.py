@@ -12,9 +12,9 @@ from .finding import Finding
 def check_trash(tables: Tables) -> Iterator[Finding]:
     """The counters of volumes that are wrong."""
     counted: dict[int, InTrash] = {}
-    for key, _ in tables.kv.scan(keys.ORPHAN):
+    for key, _ in tables.kv.scan(keys.TRASHED):
         inode = tables.inodes.get(keys.last_number(key))
-        if inode is not None and tables.inodes.is_trashed(inode.number):
+        if inode is not None:
             counted[inode.volume] = counted.get(inode.volume, InTrash()).with_one(inode, 1)
     for volume in sorted({*counted, *tables.trash.volumes()}):
         there, right = tables.trash.of(volume), counted.get(volume, InTrash())

@@ -82,11 +82,16 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
     if found is None:
         raise TideError(
             Code.ACCESS_DENIED,
-            "this token was used already, or taken back: `tidefs access add` gives a new one",
+            "this token was used already, or taken back, or is mistyped: `tidefs access add`"
+            " gives a new one",
         )
     admitted = replace(found, token=b"")
 
-    def perform(context: Context) -> Message:
+    def perform(context: Context) -> Message | TideError:
+        if 0 < found.until_s <= context.time_ns // 10**9:
+            return TideError(
+                Code.ACCESS_DENIED, "this token has expired: `tidefs access add` gives a new one"
+            )
         tables.accesses.put(admitted)
         return admitted
 

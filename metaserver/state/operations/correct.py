@@ -18,7 +18,7 @@ _CORRECTED = frozenset(
     key[0]
     for key in (
         *(keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, keys.ORPHAN),
-        *(keys.MAP, keys.SPANS, keys.DROPPED, keys.CHUNK, keys.VOLUME),
+        *(keys.MAP, keys.SPANS, keys.DROPPED, keys.CHUNK, keys.VOLUME, keys.TRASHED),
     )
 )
 """The tables of files and volumes. Of the others something may also be in memory."""

@@ -27,6 +27,7 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import NO_SESSION
 from ....fs.messages.base import Message, Request
 from ..effects import Context
+from ..rights import check_rights
 from ..tables.catalog import Tables
 
 Q = TypeVar("Q", bound=Request[Any])
@@ -91,6 +92,8 @@ def decide(
     tables: Tables, request: Request[Any], payload: Buffer, session: int = NO_SESSION
 ) -> Perform:
     """Run the outer half of the operation for ``request``."""
+    if session != NO_SESSION and (machine := tables.sessions.machine(session)):
+        check_rights(tables, machine, request)
     row = OPERATIONS[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)

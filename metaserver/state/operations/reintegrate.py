@@ -27,6 +27,7 @@ from ....fs.messages.modlog import (
 )
 from ....fs.replicated_limits import LOG_INODES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ..effects import Context
+from ..rights import check_rights
 from ..tables.catalog import Tables
 from ..tables.modification_logs import ModificationLog, last_reply
 from ..tables.sessions import cacheable
@@ -96,6 +97,8 @@ def _carry_out(
         piece = payload[taken : taken + made.payload_bytes]
         taken += made.payload_bytes
         try:
+            if log.machine:
+                check_rights(tables, log.machine, request)
             number = 0
             if isinstance(request, MAKING):
                 log.take(number := made.inode)

@@ -152,6 +152,9 @@ def _put_all(
     tables.inodes.put(old.directory)
     if new.directory is not old.directory:
         tables.inodes.put(new.directory)
+        for inode in (moved, displaced):
+            if inode is not None and inode.kind is Kind.DIRECTORY and inode.links:
+                tables.trash.moved(inode)
     return RenameDone(
         moved.attributes(),
         old.directory.attributes(),

@@ -11,19 +11,17 @@ from ..entries import EndSession, StartSession
 from ..locks.session_end import end_locks
 from ..records import SessionRecord
 from ..tables.catalog import Tables
+from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
 from .registry import Perform, operation
 
-NONCE_BYTES = 16
 HOST_MAX_BYTES = 255
 
 
 @operation(StartSession)
 def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Perform:
     """Answer with the living session of this nonce, or begin one."""
-    if len(request.nonce) != NONCE_BYTES:
-        raise TideError(
-            Code.INVALID, f"a session's nonce has {NONCE_BYTES} bytes, not {len(request.nonce)}"
-        )
+    if len(request.nonce) != NONCE_BYTES + MACHINE_BYTES or tables.accesses.authority() is None:
+        check_nonce(request.nonce)
     if len(request.host.encode()) > HOST_MAX_BYTES:
         raise TideError(Code.INVALID, f"a host's name has at most {HOST_MAX_BYTES} bytes")
 

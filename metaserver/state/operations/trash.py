@@ -48,7 +48,7 @@ def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
 
 def bin_with(tables: Tables, number: int) -> Bin:
     """The bin with this number. STALE_HANDLE: it was emptied."""
-    found = next((one for one in tables.trash.bins if one.number == number), None)
+    found = tables.trash.numbered(number)
     if found is None:
         raise TideError(Code.STALE_HANDLE, "this part of the trash was emptied")
     return found

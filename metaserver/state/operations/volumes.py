@@ -98,10 +98,8 @@ def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Per
     volume = _movable(tables, request.root, removed=request.force)
     root = tables.inodes.get(volume.root)
     if root is not None and root.size and not request.force:
-        raise TideError(
-            Code.NOT_EMPTY,
-            f"volume {volume.name} has {volume.inodes - 1} files and directories",
-        )
+        count = tables.volumes.without_trash(volume).inodes - 1
+        raise TideError(Code.NOT_EMPTY, f"volume {volume.name} has {count} files and directories")
 
     def perform(context: Context) -> Message:
         if not volume.removed:
@@ -175,7 +173,7 @@ def _mount(
         tables.names.add(directory, entry, root, context.time_ns)
         tables.inodes.put(directory)
     tables.inodes.put(root)
-    return described(volume, root.mounted_in)
+    return described(tables.volumes.without_trash(volume), root.mounted_in)
 
 
 def _check_volume_name(tables: Tables, name: str) -> None:

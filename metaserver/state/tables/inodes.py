@@ -24,7 +24,6 @@ UNCOUNTED = -1
 """For an inode of a release that did not count extended attributes."""
 
 _LINKABLE = b"\1"
-_TRASHED = b"\2"
 
 
 class Inode(msgspec.Struct):
@@ -201,21 +200,27 @@ class Inodes:
         """Whether an inode waits to be reaped."""
         if not 0 < number < self._totals.next_inode:
             return False
-        return self._kv.get(keys.numbered(keys.ORPHAN, number)) not in (None, _TRASHED)
+        return self._kv.get(keys.numbered(keys.ORPHAN, number)) is not None
 
     def orphans(self) -> Iterator[int]:
-        """All orphans but those in the trash, by number."""
-        for key, value in self._kv.scan(keys.ORPHAN):
-            if value != _TRASHED:
-                yield keys.last_number(key)
+        """All orphans, by number."""
+        for key, _ in self._kv.scan(keys.ORPHAN):
+            yield keys.last_number(key)
 
     def is_trashed(self, number: int) -> bool:
-        """Whether an orphan stays, since it is in the trash."""
-        return self._kv.get(keys.numbered(keys.ORPHAN, number)) == _TRASHED
+        """Whether an inode is in the trash: see `trash.py`."""
+        if not 0 < number < self._totals.next_inode:
+            return False
+        return self._kv.get(keys.numbered(keys.TRASHED, number)) is not None
 
-    def set_trashed(self, inode: Inode) -> None:
-        """An orphan is in the trash: see `trash.py`."""
-        self._kv.put(keys.numbered(keys.ORPHAN, inode.number), _TRASHED)
+    def enter_trash(self, inode: Inode) -> None:
+        """An orphan stays."""
+        self._kv.delete(keys.numbered(keys.ORPHAN, inode.number))
+        self._kv.put(keys.numbered(keys.TRASHED, inode.number), b"")
+
+    def leave_trash(self, inode: Inode) -> bool:
+        """An orphan is about to be deleted; whether it was in the trash."""
+        return self._kv.delete(keys.numbered(keys.TRASHED, inode.number))
 
     def drop_orphan(self, inode: Inode) -> None:
         """Delete an orphan. Its number is never used again."""

@@ -18,10 +18,9 @@ from ....fs.replicated_limits import LOG_INODES, MODLOG_KEPT_MS
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import ACCESS, LOGS_KEPT_WITH_SESSION
+from ..versions import LOGS_KEPT_WITH_SESSION
 from .sessions import Sessions
 
-OWNER_BYTES = 8
 _NS_PER_MS = 10**6
 
 
@@ -37,9 +36,8 @@ class ModificationLog(msgspec.Struct):
     reply: list[object] = msgspec.field(default_factory=list)
     overwritten: list[int] = msgspec.field(default_factory=list)
     """Files whose content the client may have changed without a report."""
-    owner: bytes = b""
-    """The beginning of its session's nonce. Only a machine with this number may use it, if its
-    access is limited (``service/authorization.py``)."""
+    machine: int = 0
+    """That of its session, if its access is limited: its changes are checked (`rights.py`)."""
 
     def take(self, inode: int) -> None:
         """Use one of its inode numbers. They only rise, so none is used twice."""
@@ -100,9 +98,7 @@ class ModificationLogs:
         first = self._totals.next_inode
         self._totals.next_inode += LOG_INODES
         log = ModificationLog(number, session, first, first + LOG_INODES, time_ns)
-        found = self._sessions.get(session)
-        if found is not None:
-            log.owner = found.nonce[:OWNER_BYTES]
+        log.machine = self._sessions.machine(session)
         self.put(log)
         return log
 
@@ -110,7 +106,7 @@ class ModificationLogs:
         """Write a log."""
         summaries = self._summaries
         fields = msgspec.structs.astuple(log)[1:]
-        if self._totals.version < ACCESS:
+        if not log.machine:  # as in the cluster versions that have no such field
             fields = fields[:-1]
         self._kv.put(keys.numbered(keys.MODLOG, log.number), pack(fields))
         at = bisect_left(summaries, log.number, key=_number_of)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, as_sent
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import SESSION_SLOTS
@@ -35,6 +35,25 @@ def cacheable(reply: Message | TideError, version: int) -> CachedReply:
     return as_sent(reply)
 
 
+NONCE_BYTES = 16
+MACHINE_BYTES = 8
+
+
+def nonce_of(chosen: bytes, machine: int) -> bytes:
+    """The nonce of a session: what its client has chosen, and behind it the number of its machine
+    if that has limited access (else 0). So other machines cannot use the session, nor its logs."""
+    check_nonce(chosen)
+    return chosen + machine.to_bytes(MACHINE_BYTES) if machine else chosen
+
+
+def check_nonce(chosen: bytes) -> None:
+    """INVALID: a client cannot choose this one."""
+    if len(chosen) != NONCE_BYTES:
+        raise TideError(
+            Code.INVALID, f"a session's nonce has {NONCE_BYTES} bytes, not {len(chosen)}"
+        )
+
+
 class Sessions:
     """All living sessions, with their slots."""
 
@@ -47,6 +66,11 @@ class Sessions:
             return None
         packed = self._kv.get(keys.numbered(keys.SESSION, session))
         return None if packed is None else SessionRecord(session, *unpack(packed))
+
+    def machine(self, session: int) -> int:
+        """The number of the machine of a session, if its access is limited; else 0."""
+        found = self.get(session)
+        return 0 if found is None else int.from_bytes(found.nonce[NONCE_BYTES:])
 
     def find(self, nonce: bytes) -> int:
         """The living session that was opened with ``nonce``, 0: none."""

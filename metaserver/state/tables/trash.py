@@ -1,16 +1,18 @@
 """The trash: what was deleted or replaced, for a while.
 
-A file whose last name is removed, and that nobody has open any more, stays an orphan as it is.
+A file whose last name is removed, and that nobody has open any more, stays as it is.
 Its names are kept in *bins*, one for each hour and volume. So a deletion copies no bytes, however
 large the file is. Of a directory its record is kept, with the times that it had before something
 was removed from it.
 
 A bin shows a tree: the names that were removed, and the directories that lead to them. A name
-whose file has another one stays hidden, and appears with the last one.
+whose file has another one stays hidden, and appears with the last one. If a name is removed several
+times, the earlier ones are numbered like the backups of cp(1): ``NAME.~1~`` is the first.
 """
 
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.codec import decode, pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
+from ....fs.replicated_limits import NAME_MAX_BYTES
 from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in
 from .. import keys
 from ..effects import Context, Orphaned
@@ -31,10 +34,22 @@ from .xattrs import Xattrs
 BIN_NS = 3_600 * 10**9
 DEFAULT = 0
 """In place of a volume: the setting of those that have none."""
+BINS_MAX = NUMBER_END - TRASH - 1
+EARLIER_MAX = 9
+"""So many earlier ones of a name are in a bin: a database removes its journal at each commit."""
+_LIVING = 0
+"""The number of a directory that is still there, if a removed one has its name."""
+_COOKIES = 16
+"""For each cookie of a directory a bin has so many: the name, the earlier ones, a living one."""
+
 _LEADS = b"z"
-"""Beside the kept records: (directory, subdirectory) where something below was removed."""
+"""In a bin: (directory, subdirectory) where something below was removed."""
+_ALL_BINS = 0
+"""In place of an epoch, for the following two."""
+_LEADS_INTO = b"w"
+"""(directory, epoch): something below it is in that bin."""
 _NAMES = b"y"
-"""The number of names of an inode in a bin."""
+"""The number of names of an inode."""
 
 
 class Bin(Message):
@@ -135,17 +150,23 @@ class Trash:
         """Those that can be looked at, the oldest first."""
         return [one for one in self._bins if not one.removed]
 
+    def numbered(self, number: int) -> Bin | None:
+        """The one of them with this number."""
+        return next((one for one in self.bins if one.number == number), None)
+
     def _put(self, record: Bin) -> None:
         self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
         others = [one for one in self._bins if one.epoch != record.epoch]
         self._bins = sorted([*others, record], key=lambda one: one.epoch)
 
-    def _bin(self, volume: int, context: Context) -> Bin:
-        """That of this hour."""
+    def _bin(self, volume: int, context: Context) -> Bin | None:
+        """That of this hour. None: no number is free, which the leader prevents."""
         hour_ns = context.time_ns - context.time_ns % BIN_NS
-        found = next((one for one in reversed(self.bins) if one.volume == volume), None)
-        if found is not None and found.begun_ns == hour_ns:
-            return found
+        for one in reversed(self._bins):
+            if one.volume == volume and one.begun_ns == hour_ns and not one.removed:
+                return one
+        if len(self._bins) >= BINS_MAX:
+            return None
         taken = {one.number for one in self._bins}
         number = next(one for one in range(TRASH + 1, NUMBER_END) if one not in taken)
         made = Bin(context.log_index, number, volume, hour_ns)
@@ -155,10 +176,6 @@ class Trash:
     def remove(self, record: Bin) -> None:
         """Nobody sees it any more; ``sweep`` does the rest."""
         self._put(replace(record, removed=True))
-
-    def gives_room(self, volume: int) -> bool:
-        """Whether a volume has something in the trash that can still be deleted."""
-        return any(one.volume == volume for one in self._bins)
 
     @property
     def has_removed(self) -> bool:
@@ -170,27 +187,63 @@ class Trash:
     def lost_name(self, directory: Inode, name: bytes, dentry: Dentry, context: Context) -> None:
         """A name is about to be removed from a directory, or to lead to something else."""
         volume = directory.volume
-        if not self.kept_s(volume) or self._volumes.get(volume).removed:
-            return
-        if len(self._bins) >= NUMBER_END - TRASH - 1:
-            return  # something is wrong with the time of day
-        epoch = self._bin(volume, context).epoch
-        self._keep_directory(epoch, directory)
-        before = self._find(epoch, directory.number, name)
-        if before is not None:
-            self._forget_name(epoch, directory.number, name, before, context)
-        key = keys.named(keys.DENTRY, directory.number, name)
-        self._kv.put(keys.binned(epoch, key), pack(dentry))
-        key = keys.paired(keys.LISTING, directory.number, dentry.cookie)
-        self._kv.put(keys.binned(epoch, key), pack((dentry.inode, name)))
+        is_kept = self.kept_s(volume) and not self._volumes.get(volume).removed
+        now = self._bin(volume, context) if is_kept else None
+        dentry = Dentry(dentry.inode, dentry.kind, dentry.cookie * _COOKIES)
         if dentry.kind == Kind.DIRECTORY:
-            self._keep_directory(epoch, self._inodes.require(dentry.inode))
-        else:
-            self._count(epoch, dentry.inode, 1)
+            removed = self._inodes.require(dentry.inode)
+            for epoch in self._leads_into(removed):  # earlier hours still need it
+                if now is None or epoch != now.epoch:
+                    self._add_name(epoch, directory.number, name, dentry, context)
+                    if self._kept(_inode_key(epoch, removed.number)) is None:
+                        self._keep_directory(epoch, removed)
+            if now is not None:
+                self._keep_directory(now.epoch, removed)
+        if now is not None:
+            self._keep_directory(now.epoch, directory)
+            self._add_name(now.epoch, directory.number, name, dentry, context)
+
+    def moved(self, directory: Inode) -> None:
+        """A directory has another parent. What was removed below it is found there."""
+        for epoch in self._leads_into(directory):
+            self._keep_way(epoch, directory)
+
+    def _leads_into(self, directory: Inode) -> list[int]:
+        """The epochs of the bins that have something below a directory."""
+        if not self._bins:
+            return []
+        prefix = keys.binned(_ALL_BINS, keys.numbered(_LEADS_INTO, directory.number))
+        found = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
+        return [one.epoch for one in self.bins if one.epoch in found]
+
+    def _add_name(
+        self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
+    ) -> None:
+        before = self._find(epoch, directory, name)
+        if before is not None:
+            self._keep_earlier(epoch, directory, name, before)
+            self._forget_name(epoch, directory, name, before, context)
+        self._put_name(epoch, directory, name, dentry)
+
+    def _keep_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
+        """Under the next number, if there is one."""
+        for number in range(1, EARLIER_MAX + 1):
+            other, cookie = _numbered(name, number), dentry.cookie // _COOKIES * _COOKIES + number
+            line = keys.binned(epoch, keys.paired(keys.LISTING, directory, cookie))
+            if self._find(epoch, directory, other) is None and self._kv.get(line) is None:
+                self._put_name(epoch, directory, other, dentry._replace(cookie=cookie))
+                return
+
+    def _put_name(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
+        self._kv.put(keys.binned(epoch, keys.named(keys.DENTRY, directory, name)), pack(dentry))
+        line = keys.paired(keys.LISTING, directory, dentry.cookie)
+        self._kv.put(keys.binned(epoch, line), pack((dentry.inode, name)))
+        if dentry.kind != Kind.DIRECTORY:
+            self._count(dentry.inode, 1)
 
     def _keep_directory(self, epoch: int, directory: Inode) -> None:
         """Keep its times from before something was removed, and the way that leads to it."""
-        key = keys.binned(epoch, keys.numbered(keys.INODE, directory.number))
+        key = _inode_key(epoch, directory.number)
         kept = self._kept(key)
         is_new = kept is None or kept.change != directory.change
         inode = directory if is_new or kept is None else kept.inode
@@ -198,11 +251,16 @@ class Trash:
         for name, value in [*self._xattrs.of(directory.number)] if is_new and inode.xattrs else ():
             xattr = keys.named(keys.XATTR, directory.number, name)
             self._kv.put(keys.binned(epoch, xattr), value)
+        if kept is None:
+            self._keep_way(epoch, directory)
+
+    def _keep_way(self, epoch: int, directory: Inode) -> None:
         while directory.number != directory.volume:
             way = keys.binned(epoch, keys.paired(_LEADS, directory.parent, directory.number))
             if self._kv.get(way) is not None:
                 return
             self._kv.put(way, b"")
+            self._kv.put(_into_key(directory.number, epoch), b"")
             directory = self._inodes.require(directory.parent)
 
     def _kept(self, key: bytes) -> _Kept | None:
@@ -212,10 +270,8 @@ class Trash:
         inode, change = unpack(packed)
         return _Kept(decoded(inode), change)
 
-    def _count(self, epoch: int, inode: int, more: int) -> int:
-        key = keys.binned(epoch, keys.numbered(_NAMES, inode))
-        packed = self._kv.get(key)
-        count = more + (0 if packed is None else int(unpack(packed)))
+    def _count(self, inode: int, more: int) -> int:
+        key, count = _names_key(inode), self._links(inode) + more
         if count:
             self._kv.put(key, pack(count))
         else:
@@ -224,18 +280,17 @@ class Trash:
 
     def take(self, inode: Inode) -> bool:
         """Whether the trash has a name of an orphan that nobody has open. Then it stays."""
-        if inode.kind is Kind.DIRECTORY or not self._links(inode.number):
-            return False
-        self._inodes.set_trashed(inode)
-        self.put(inode.volume, self.of(inode.volume).with_one(inode, 1))
-        return True
+        stays = self._links(inode.number) > 0
+        if stays:
+            self._inodes.enter_trash(inode)
+        if stays or self._inodes.leave_trash(inode):
+            self.put(inode.volume, self.of(inode.volume).with_one(inode, 1 if stays else -1))
+        return stays
 
     def _links(self, inode: int) -> int:
         """How many names an inode has in the trash."""
-        counts = (
-            self._kv.get(keys.binned(one.epoch, keys.numbered(_NAMES, inode))) for one in self.bins
-        )
-        return sum(int(unpack(packed)) for packed in counts if packed is not None)
+        packed = self._kv.get(_names_key(inode))
+        return 0 if packed is None else int(unpack(packed))
 
     # --- what can be seen
 
@@ -245,7 +300,7 @@ class Trash:
             inode = self._inodes.require(number)
             inode.links = self._links(number)
             return inode
-        kept = self._kept(keys.binned(record.epoch, keys.numbered(keys.INODE, number)))
+        kept = self._kept(_inode_key(record.epoch, number))
         if kept is not None:
             return kept.inode
         alive = self._inodes.get(number)
@@ -259,17 +314,19 @@ class Trash:
     def find(self, record: Bin, directory: int, name: bytes) -> Inode | None:
         """What has this name in a directory of a bin."""
         dentry = self._find(record.epoch, directory, name)
-        found = None if dentry is None else self.inode(record, dentry.inode)
-        if found is not None:
-            return found
-        alive = self._inodes.get(self._names.resolve(directory, name))
+        if dentry is not None:
+            return self.inode(record, dentry.inode)
+        number = self._names.resolve(directory, name)
+        if name.endswith(_numbered(b"", _LIVING)):
+            ways = self._ways(record, directory, 0)
+            number = next((one.inode for one in ways if one.name == name), 0)
+        alive = self._inodes.get(number)
         if alive is None or alive.kind is not Kind.DIRECTORY or not self._leads_to(record, alive):
             return None
         return self.inode(record, alive.number)
 
     def listing(self, record: Bin, directory: int, cookie: int) -> Iterator[tuple[Listed, Inode]]:
-        """The names behind ``cookie``, by cookie. A removed directory and a new one may have the
-        same name: then only the first is shown."""
+        """The names behind ``cookie``, by cookie."""
         both = self._removed(record, directory, cookie), self._ways(record, directory, cookie)
         for listed in heapq.merge(*both, key=lambda one: one.cookie):
             found = self.inode(record, listed.inode)
@@ -289,10 +346,11 @@ class Trash:
         prefix = keys.binned(record.epoch, keys.numbered(_LEADS, directory))
         leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
         alive = {inode for inode in leading if self._is_in(inode, directory)}
-        if alive:
-            for listed in self._names.listing(directory, cookie):
-                if listed.inode in alive and not self._find(record.epoch, directory, listed.name):
-                    yield listed
+        lines = self._names.listing(directory, max(0, (cookie + 1) // _COOKIES - 1))
+        for line in islice((one for one in lines if one.inode in alive), len(alive)):
+            is_taken = self._find(record.epoch, directory, line.name) is not None
+            name = _numbered(line.name, _LIVING) if is_taken else line.name
+            yield Listed((line.cookie + 1) * _COOKIES - 1, name, line.inode)
 
     def _is_in(self, number: int, directory: int) -> bool:
         inode = self._inodes.get(number)
@@ -334,17 +392,15 @@ class Trash:
         listing = keys.paired(keys.LISTING, directory, dentry.cookie)
         self._kv.delete(keys.binned(epoch, keys.named(keys.DENTRY, directory, name)))
         self._kv.delete(keys.binned(epoch, listing))
-        if dentry.kind != Kind.DIRECTORY:
-            self._count(epoch, dentry.inode, -1)
-            if not self._links(dentry.inode):
-                self._release(dentry.inode, context)
+        self._release(dentry, context)
 
-    def _release(self, number: int, context: Context) -> None:
-        """The trash has no name of an inode any more: it is deleted."""
-        if self._inodes.is_trashed(number):
-            inode = self._inodes.require(number)
-            self.put(inode.volume, self.of(inode.volume).with_one(inode, -1))
-            self._inodes.begin_unnamed(inode, linkable=False)
+    def _release(self, dentry: Dentry, context: Context) -> None:
+        """A name is gone. With its last one a file is an orphan again; until that is deleted it
+        counts for the trash."""
+        number = dentry.inode
+        is_last = dentry.kind != Kind.DIRECTORY and not self._count(number, -1)
+        if is_last and self._inodes.is_trashed(number):
+            self._inodes.begin_unnamed(self._inodes.require(number), linkable=False)
             context.effects.append(Orphaned(number))
 
     def sweep(self, most: int, context: Context) -> int:
@@ -353,15 +409,13 @@ class Trash:
         while swept < most and self.has_removed:
             record = next(one for one in self._bins if one.removed)
             prefix = keys.binned(record.epoch, b"")
-            found = []
-            for key, _ in self._kv.scan(prefix):
-                found.append(key)
-                if len(found) == most - swept:
-                    break
-            for key in found:
+            found = list(islice(self._kv.scan(prefix), most - swept))
+            for key, packed in found:
                 self._kv.delete(key)
-                if key[len(prefix) :][:1] == _NAMES and not self._links(keys.last_number(key)):
-                    self._release(keys.last_number(key), context)
+                if key.startswith(prefix + keys.DENTRY):
+                    self._release(Dentry(*unpack(packed)), context)
+                elif key.startswith(prefix + _LEADS):
+                    self._kv.delete(_into_key(keys.last_number(key), record.epoch))
             swept += len(found)
             if swept < most:
                 self._kv.delete(keys.numbered(keys.BIN, record.epoch))
@@ -372,3 +426,20 @@ class Trash:
 def in_bin(attributes: Attributes, where: Bin) -> Attributes:
     """With the number that an inode has in a bin."""
     return replace(attributes, inode=inode_in(where.number, attributes.inode))
+
+
+def _numbered(name: bytes, number: int) -> bytes:
+    suffix = b".~%d~" % number
+    return name[: NAME_MAX_BYTES - len(suffix)] + suffix
+
+
+def _inode_key(epoch: int, directory: int) -> bytes:
+    return keys.binned(epoch, keys.numbered(keys.INODE, directory))
+
+
+def _names_key(inode: int) -> bytes:
+    return keys.binned(_ALL_BINS, keys.numbered(_NAMES, inode))
+
+
+def _into_key(directory: int, epoch: int) -> bytes:
+    return keys.binned(_ALL_BINS, keys.paired(_LEADS_INTO, directory, epoch))

@@ -14,6 +14,8 @@ will need: no entry takes a volume beyond its quota.
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
@@ -69,6 +71,14 @@ class Volumes:
             raise TideError(Code.NO_ENTRY, f"volume {volume.name} is being removed")
         return volume
 
+    def without_trash(self, volume: VolumeRecord) -> VolumeRecord:
+        """With the usage that counts for its quota. The leader empties what does not fit beside."""
+        packed = self._kv.get(keys.numbered(keys.TRASH, volume.root))
+        _, inodes, size = (None, 0, 0) if packed is None else unpack(packed)
+        return replace(
+            volume, inodes=volume.inodes - inodes, stored_bytes=volume.stored_bytes - size
+        )
+
     def put(self, volume: VolumeRecord) -> None:
         """Write a volume."""
         self._kv.put(keys.numbered(keys.VOLUME, volume.root), pack(volume))
@@ -99,7 +109,7 @@ class Volumes:
         one. A change that needs no more is never refused, even if the quota is below the usage."""
         if (inodes <= 0 and stored_bytes <= 0) or not self._is_known(number):
             return
-        volume = self.get(number)
+        volume = self.without_trash(self.get(number))
         if inodes > 0 and volume.removed:
             raise TideError(Code.NO_ENTRY, f"volume {volume.name} is being removed")
         if stored_bytes > 0 and 0 < volume.bytes_max < volume.stored_bytes + stored_bytes:

@@ -140,7 +140,7 @@ def test_an_unknown_step_is_for_the_server_to_refuse(guard):
         (Speaker("other", CHUNKSERVER, 7), CHUNKSERVER, 7, Code.WRONG_ROLE),
         (Speaker("test", CLIENT, 7), CLIENT, 0, Code.ACCESS_DENIED),
         (Speaker("test", CHUNKSERVER, 7, machine=5), CHUNKSERVER, 7, None),
-        (Speaker("test", METASERVER, 7, machine=5), METASERVER, 7, Code.ACCESS_DENIED),
+        (Speaker("test", METASERVER, 7, machine=6), METASERVER, 7, None),
         (Speaker("test", CHUNKSERVER, 8, machine=5), CHUNKSERVER, 8, Code.ACCESS_DENIED),
         (Speaker("test", CHUNKSERVER, 7, machine=6), CHUNKSERVER, 7, Code.ACCESS_DENIED),
         (STRANGER, CLIENT, 0, None),

@@ -121,6 +121,7 @@ def request(kind, directory, file, session):
         "place": ServerPlace(SPEAKERS["chunkserver"].number, "there", []),
         "secret": SECRET,
         "overwritten": [],
+        "chunks": [],
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
@@ -168,12 +169,39 @@ async def outcome_of_notice(caller, wanted, caplog):
 
 async def outcome(caller, wanted):
     """``yes``: it is let through, whatever becomes of it."""
-    mutation = Mutation(caller.session, 0, 1) if isinstance(wanted, meta.Change) else None
+    mutation = Mutation(caller.session, 1, 1) if isinstance(wanted, meta.Change) else None
     try:
         reply = await caller.peer.call(wanted, mutation=mutation)
     except TideError as error:
         return "no" if error.code in REFUSALS else "yes"
     if isinstance(reply, meta.Compounded) and reply.code:
         return "no"
+    if isinstance(reply, modlog.Reintegrated) and reply.refused:
+        return "no" if reply.refused[0].code in REFUSALS else "yes"
     lists = [getattr(reply, name) for name in ("attributes", "volumes") if hasattr(reply, name)]
     return "no" if [] in lists else "yes"
+
+
+async def test_a_refused_guess_is_in_the_audit_log(server, caplog):
+    caplog.set_level("INFO")
+    _, file = await tree(server.owner, b"private")
+    caller = await server.reach("other volume")
+    assert await outcome(caller, meta.GetAttributes(file)) == "no"
+    assert "audit: elsewhere" in caplog.text
+
+
+async def test_a_change_that_ends_a_permission_can_be_repeated(server):
+    """Its answer may have been lost."""
+    directory, _ = await tree(server.owner, b"open")
+    await server.owner.change(meta.SetAttributes(directory, mode=0o777))
+    caller = await server.reach("one user")
+    change, mutation = meta.Unlink(directory, b"file"), Mutation(caller.session, 0, 1)
+    first = await caller.peer.call(change, mutation=mutation)
+    await server.owner.change(meta.SetAttributes(directory, mode=0o700))
+    assert await caller.peer.call(change, mutation=mutation) == first
+
+
+async def test_no_chunk_is_given_for_a_file_that_others_have_not_sent(server):
+    begun = await server.owner.change(modlog.BeginLog(0))
+    caller = await server.reach("one user")
+    assert await outcome(caller, meta.GetLayout(begun.first, 0, 1, True)) == "no"

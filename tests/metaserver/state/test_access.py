@@ -9,8 +9,9 @@ from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.messages.raft import Configuration
 from tidefs.fs.replicated_limits import ACCESSES_MAX
-from tidefs.metaserver.state.effects import AccessChanged
+from tidefs.metaserver.state.effects import AccessChanged, Context
 from tidefs.metaserver.state.entries import RaiseVersion, SecureCluster, SetMembers, UseToken
+from tidefs.metaserver.state.operations.registry import decide
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.versions import ACCESS
 
@@ -100,3 +101,10 @@ def test_a_machine_keeps_access_while_its_metaserver_is_a_member(secured):
     assert secured.refused(AddAccess(Access(10, "office"))) is Code.IN_USE
     secured.do(SetMembers(Configuration([1], [], [], [], [77])))
     secured.do(RemoveAccess("office"))
+
+
+def test_a_token_expires_with_its_access(secured):
+    secured.do(AddAccess(Access(7, "guest", until_s=5_000, token=TOKEN)))
+    perform = decide(secured.state.tables, UseToken(TOKEN), b"")
+    assert "has expired" in str(perform(Context(1, 5_000 * 10**9, [])))
+    assert secured.do(UseToken(TOKEN)).name == "guest"

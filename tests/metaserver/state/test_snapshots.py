@@ -340,3 +340,12 @@ def test_schedules(cluster):
     assert listed.schedules == [Schedule(directory, 24, 7)]
     cluster.do(SetSchedule(directory, 0, 0))
     assert cluster.state.schedules() == []
+
+
+def test_files_that_come_and_go_between_snapshots_take_no_room(cluster):
+    cluster.do(CreateSnapshot(1, b"before"))
+    for number in range(20):
+        file = cluster.file(b"%d" % number)
+        cluster.do(meta.Unlink(1, b"%d" % number))
+        cluster.do(Reap([file]))
+    assert len([*cluster.state.tables.history.kept()]) == 1, "their directory"

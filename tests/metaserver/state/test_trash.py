@@ -9,7 +9,7 @@ from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
-from tidefs.fs.snapshot_inodes import is_in_trash
+from tidefs.fs.snapshot_inodes import is_in_trash, split
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check, findings
 from tidefs.metaserver.state.effects import ChunksDropped
@@ -143,15 +143,16 @@ def test_a_file_with_another_name_appears_with_the_last_one(trash):
     }
 
 
-def test_what_was_replaced_is_there_and_of_several_the_last(trash):
-    for number in range(3):
+def test_what_was_replaced_is_there_and_of_many_the_first_ones_and_the_last(trash):
+    for number in range(15):
         new = trash.file(b"new")
-        trash.do(meta.Commit(new, 0, None, [meta.Patch(0, 1)], [], 0, False), b"%d" % number)
+        trash.do(meta.Commit(new, 0, None, [meta.Patch(0, 1)], [], 0, False), b"%x" % number)
         old = trash.state.resolve(1, b"file")
         trash.do(meta.Rename(1, b"new", 1, b"file", 0))
         trash.do(Reap([old] if old else []))
     (found,) = bins(trash).values()
-    assert look(trash.state, found)[b"file"][-1] == b"1"
+    kept = {name: facts[-1] for name, facts in look(trash.state, found).items()}
+    assert kept == {b"file": b"d"} | {b"file.~%d~" % (one + 1): b"%x" % one for one in range(9)}
     assert check(trash.state) == []
 
 
@@ -192,7 +193,8 @@ def test_each_hour_has_a_bin_that_is_emptied_little_by_little(trash, monkeypatch
             assert trash.effects == []
         assert len(bins(trash)) == day + 1
         trash.pass_days(1)
-    assert trash.state.totals.stored_bytes == 10 * CHUNK_BYTES, "the quota counts it"
+    assert trash.state.totals.stored_bytes == 10 * CHUNK_BYTES
+    assert trash.state.volumes()[0].stored_bytes == 0
     trash.do(EmptyBin(trash.state.tables.trash.bins[0].epoch))
     assert len(bins(trash)) == 1
     dropped = []
@@ -245,3 +247,47 @@ def test_without_a_setting_nothing_is_kept(cluster):
     with pytest.raises(TideError):
         cluster.state.attributes(file)
     assert cluster.refused(SetTrash(0, 10**9)) is Code.INVALID
+
+
+def reachable(state, directory):
+    """The files below a directory of the trash, read in short pages."""
+    found, cookie, is_over = [], 0, False
+    while not is_over:
+        page = ask(state, meta.ReadDirectory(directory, cookie, 2)).message
+        for entry in page.entries:
+            cookie, there = entry.cookie, entry.attributes
+            assert ask(state, meta.Lookup(directory, entry.name)).message.attributes == there
+            is_file = there.kind is Kind.FILE
+            found += [split(there.inode)[1]] if is_file else reachable(state, there.inode)
+        is_over = page.end
+    return found
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(trash, seed):
+    chance, directories, deleted = random.Random(seed), [1], []
+    for step in range(240):
+        here, there = (
+            (chance.choice(directories), chance.choice((b"a", b"b", b"c" * 255))) for _ in "12"
+        )
+        changes = [
+            meta.MakeDirectory(*here, 0o755, 0, 0),
+            meta.Create(*here, Kind.FILE, 0o644, 0, 0, 0, True, False),
+            meta.Rename(*here, *there, chance.choice((0, meta.RenameFlags.EXCHANGE))),
+            *(meta.Unlink(*here), meta.RemoveDirectory(*here)),
+        ]
+        trash.apply(chance.choices(changes, (1, 3, 3, 3, 3))[0])
+        orphans = trash.state.orphans()
+        deleted += [one for one in orphans if one not in directories]
+        trash.do(Reap(orphans))
+        inodes = trash.state.tables.inodes.all()
+        directories = [one.number for one in inodes if one.kind is Kind.DIRECTORY]
+        trash.pass_days(step % 60 == 0)
+    found = [file for hour in bins(trash).values() for file in reachable(trash.state, hour)]
+    assert sorted(found) == sorted(deleted)
+    for one in trash.state.tables.trash.bins:
+        trash.do(EmptyBin(one.epoch))
+    while trash.state.has_leftovers() or trash.state.has_orphans():
+        trash.do(Reap(trash.state.orphans()))
+    assert not [*trash.state.tables.kv.scan(keys.BINNED)]
+    assert trash.state.tables.trash.inodes() == 0

@@ -21,6 +21,8 @@ class Need(Enum):
     SEARCH = auto()
     WRITE = auto()
     """For a directory: to add names."""
+    WRITE_BYTES = auto()
+    """The same, of a file that does not run as somebody else: a write ends that (chmod(2))."""
     OWN = auto()
 
 
@@ -64,16 +66,15 @@ def _rename(request: meta.Rename) -> Needs:
 
 def _link(request: meta.Link) -> Needs:
     """As the kernel does with fs.protected_hardlinks (proc(5))."""
-    return [Needed(request.inode, Need.OWN), Needed(request.parent, Need.WRITE)]
+    return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.parent, Need.WRITE)]
 
 
 def _set_attributes(request: meta.SetAttributes) -> Needs:
     is_own = (request.mode, request.uid, request.gid, request.atime_ns, request.mtime_ns)
     if any(value is not None for value in is_own):
         yield Needed(request.inode, Need.OWN)
-    if request.size is not None or request.atime_now or request.mtime_now:
-        yield Needed(request.inode, Need.WRITE)
-    yield Needed(request.inode, Need.KNOW)
+    keeps_privileges = request.size is not None and not request.kill_privileges
+    yield Needed(request.inode, Need.WRITE_BYTES if keeps_privileges else Need.WRITE)
 
 
 def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
@@ -82,15 +83,16 @@ def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
 
 
 def _get_xattr(request: meta.GetXattr) -> Needs:
-    return [Needed(request.inode, Need.KNOW if request.name in ACLS else Need.READ)]
+    is_public = request.name in ACLS or request.name.startswith(b"security.")  # xattr(7)
+    return [Needed(request.inode, Need.KNOW if is_public else Need.READ)]
 
 
 def _get_layout(request: meta.GetLayout) -> Needs:
-    return [Needed(request.inode, Need.WRITE if request.write else Need.READ)]
+    return [Needed(request.inode, Need.WRITE_BYTES if request.write else Need.READ)]
 
 
 def _publish(request: meta.Publish) -> Needs:
-    return [Needed(request.inode, Need.WRITE), Needed(request.source, Need.OWN)]
+    return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.source, Need.OWN)]
 
 
 def _readings(request: meta.NoteReadings) -> Needs:
@@ -98,10 +100,8 @@ def _readings(request: meta.NoteReadings) -> Needs:
 
 
 def _resume(request: meta.ResumeSession) -> Needs:
-    for inode in (*request.open_inodes, *(inode for inode, _, _ in request.reserved)):
-        yield Needed(inode, Need.KNOW)
-    for inode in request.claims:
-        yield Needed(inode, Need.WRITE)
+    inodes = (*request.open_inodes, *request.claims, *(inode for inode, _, _ in request.reserved))
+    return [Needed(inode, Need.KNOW) for inode in inodes]
 
 
 NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
@@ -135,8 +135,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.SetAttributes: _set_attributes,
     meta.SetXattr: _set_xattr,
     meta.RemoveXattr: _set_xattr,
-    meta.Commit: _of_inode(Need.WRITE),
-    meta.Punch: _of_inode(Need.WRITE),
+    meta.Commit: _of_inode(Need.WRITE_BYTES),
+    meta.Punch: _of_inode(Need.WRITE_BYTES),
     meta.Publish: _publish,
     meta.NoteReadings: _readings,
     modlog.BeginLog: _nothing,
@@ -146,8 +146,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     locks.Withdraw: _of_inode(Need.KNOW),
     locks.TestLock: _of_inode(Need.KNOW),
     locks.GetSessionLocks: _nothing,
-    promises.Claim: _of_inode(Need.WRITE),
-    promises.ClaimFree: _of_inodes(Need.WRITE),
+    promises.Claim: _of_inode(Need.KNOW),  # who may rename a file must be able to claim it
+    promises.ClaimFree: _of_inodes(Need.KNOW),
     promises.Confirm: _of_inodes(Need.KNOW),
     promises.GetContents: _of_inodes(Need.READ),
     volumes.ListVolumes: _nothing,

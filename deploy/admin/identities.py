@@ -1,0 +1,78 @@
+"""Identities for servers that run by configuration files, and for who owns them."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ...chunkserver.config import ChunkserverConfig
+from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.access.keyring import Keyring, own_folder
+from ...fs.errors import TideError
+from ...fs.messages.access import OWNER, Enrolled
+from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
+from ...fs.ports.network import Speaker
+from ...fs.process.config import load
+from ...metaserver.config import MetaserverConfig
+from ..exits import Exit, Failure
+from ..local_cluster import access
+
+ServerConfig = MetaserverConfig | ChunkserverConfig
+_KINDS: dict[str, type[ServerConfig]] = {
+    METASERVER: MetaserverConfig,
+    CHUNKSERVER: ChunkserverConfig,
+}
+
+
+def issue_identities(folder: Path, paths: Sequence[str]) -> dict[str, Path]:
+    """Make a folder for the server of each file, below ``folder``; these, by file."""
+    configs = {path: _load(path) for path in paths}
+    cluster, *others = sorted({config.cluster for config in configs.values()})
+    if others:
+        raise Failure(
+            Exit.USAGE, f"these files are of clusters {cluster} and {others[0]}: give those of one"
+        )
+    addresses = sorted({one for config in configs.values() for one in _metaservers(config)})
+    try:
+        access.make_authority(folder, cluster)
+        certificate, key = _issue(folder, Speaker(cluster, CLIENT, OWNER))
+        authority = access.authority(folder).encode()
+        Keyring(own_folder()).keep(Enrolled(cluster, certificate), key, authority, addresses)
+        return {path: _identify(folder, config) for path, config in configs.items()}
+    except OSError as error:
+        raise Failure(
+            Exit.LACKING, f"{error.filename}: {error.strerror}; choose a folder that you can write"
+        ) from None
+
+
+def _load(path: str) -> ServerConfig:
+    troubles = {}
+    for role, kind in _KINDS.items():
+        try:
+            return load(path, kind)
+        except TideError as error:
+            troubles[role] = error.detail
+    raise Failure(Exit.CONFIG, "\n".join(f"as a {role}'s: {why}" for role, why in troubles.items()))
+
+
+def _metaservers(config: ServerConfig) -> list[str]:
+    if isinstance(config, ChunkserverConfig):
+        return config.metaservers
+    return [*config.listen, *(one for member in config.members for one in member.addresses)]
+
+
+def _identify(folder: Path, config: ServerConfig) -> Path:
+    role = METASERVER if isinstance(config, MetaserverConfig) else CHUNKSERVER
+    certificate, key = _issue(folder, Speaker(config.cluster, role, config.server))
+    shared = [AUTHORITY, AUTHORITY_KEY] if role == METASERVER else [AUTHORITY]
+    files = [(name, (folder / access.ACCESS / name).read_bytes()) for name in shared]
+    own = folder / f"{role}-{config.server}"
+    access.write_secrets(own, [*files, (access.KEY, key), (access.CERTIFICATE, certificate)])
+    return own
+
+
+def _issue(folder: Path, speaker: Speaker) -> tuple[bytes, bytes]:
+    made = access.issued(folder, speaker)
+    if made is None:
+        raise Failure(
+            Exit.LACKING, f"{folder} lacks the authority's key: use the folder where it was made"
+        )
+    return made

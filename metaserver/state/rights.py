@@ -1,0 +1,204 @@
+"""What a machine may do with inodes if its access is limited to one volume or one user. Pure.
+
+A change is checked where it is applied, so by the permissions that are in force then: those that
+the change before it in a batch has set, or that another client had not sent yet when it arrived.
+
+An inode in another volume is answered as one that does not exist, so nobody learns which numbers
+are in use.
+"""
+
+from typing import Any
+
+from ...fs.access.rights import HiddenError
+from ...fs.acl import ACCESS, SET_GROUP_ID, decode
+from ...fs.acl import NAMES as ACLS
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages import meta
+from ...fs.messages.access import ANY_USER, Access
+from ...fs.messages.base import Request
+from ...fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
+from ...fs.replicated_limits import NAME_MAX_BYTES
+from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, split
+from . import keys
+from .history import Past
+from .kv import KeyValue
+from .needs import NEEDS, Need, Needed
+from .tables.catalog import Tables
+from .tables.inodes import Inode, decoded
+from .tables.xattrs import Xattrs
+
+_STICKY = 0o1000
+_SET_USER_ID = 0o4000
+_RUNS_AS_GROUP = SET_GROUP_ID | 0o010
+_MAKING = (meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed)
+_DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
+
+
+def check_rights(tables: Tables, machine: int, request: Request[Any]) -> None:
+    """TideError: the machine with this limited access may not make the change."""
+    access = tables.accesses.get(machine)
+    if access is None:
+        raise TideError(Code.ACCESS_DENIED, "this machine has no access any more")
+    Rights(tables, access).check(request)
+
+
+class Rights:
+    """Those of one machine, in the present state. An inode that does not exist is let through: the
+    request gets its usual answer."""
+
+    def __init__(self, tables: Tables, access: Access) -> None:
+        self._tables = tables
+        self._volume = access.volume
+        self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
+
+    def check(self, request: Request[Any]) -> None:
+        """TideError, which says what is missing."""
+        self.check_volume(request)
+        if self._user.uid == SUPERUSER:
+            return
+        for needed in _needs(request):
+            if not self._permits(needed):
+                code = Code.NOT_PERMITTED if needed.need is Need.OWN else Code.ACCESS_DENIED
+                raise TideError(code, f"inode {needed.inode}, for user {self._user.uid}")
+        self._check_values(request)
+
+    def check_volume(self, request: Request[Any]) -> None:
+        """The part of that which no other change can alter: an inode stays in its volume."""
+        for needed in _needs(request):
+            if not self._is_in_volume(needed.inode):
+                raise HiddenError(Code.STALE_HANDLE, f"inode {needed.inode}")
+
+    def allowed(self, request: Request[Any]) -> list[int]:
+        """Those inodes of a request that it may be answered for."""
+        needs = _needs(request)
+        return [one.inode for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
+
+    # --- inodes ------------------------------------------------------------------------------
+
+    def _is_in_volume(self, number: int) -> bool:
+        inode = self._find(number)[0] if self._volume else None
+        return inode is None or inode.volume == self._volume
+
+    def _permits(self, needed: Needed) -> bool:
+        """The owner may do everything, as with NFS (RFC 1813, section 4.4): a file may have been
+        opened, or changed without servers, before its mode was changed."""
+        if needed.need is Need.KNOW:
+            return True
+        inode, acl = self._find(needed.inode)
+        if inode is None or self._user.owns(inode.attributes()):
+            return True
+        entries = None if acl is None else decode(acl)
+        wanted = _sufficient(needed.need, inode)
+        if not any(permits(self._user, one, inode.attributes(), entries) for one in wanted):
+            return False
+        if not (needed.removed and inode.mode & _STICKY):
+            return True
+        removed = self._named(needed.inode, needed.removed)  # only by its owner (inode(7))
+        return removed is None or self._user.owns(removed.attributes())
+
+    def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
+        """An inode and its access list, also in a snapshot or in the trash. ``.snapshots`` and
+        ``.trash`` are like the directory that they are in."""
+        tables = self._tables
+        where, number = split(number) if is_in_snapshot(number) else (DIRECTORY, number)
+        if where in (DIRECTORY, TRASH):
+            return _stored(tables.kv, number)
+        for snapshot in tables.history.snapshots:
+            if snapshot.number == where:
+                return _stored(Past(tables.kv, tables.history, snapshot.epoch), number)
+        found = tables.trash.numbered(where)
+        if found is None:
+            return None, None
+        return tables.trash.inode(found, number), tables.trash.xattrs(found, number).get(ACCESS)
+
+    def _named(self, directory: int, name: bytes) -> Inode | None:
+        tables = self._tables
+        if len(name) > NAME_MAX_BYTES:
+            return None  # too long for a key
+        if not is_in_snapshot(directory):
+            return tables.inodes.get(tables.names.resolve(directory, name))
+        where, directory = split(directory)
+        found = tables.trash.numbered(where)
+        return None if found is None else tables.trash.find(found, directory, name)
+
+    # --- what only the superuser may set -----------------------------------------------------
+
+    def _check_values(self, request: Request[Any]) -> None:
+        if isinstance(request, _MAKING):
+            is_own = request.uid == self._user.uid and request.gid in self._user.groups
+            _require(is_own, f"a file of user {request.uid} and group {request.gid}")
+            if isinstance(request, meta.Create | meta.CreateUnnamed):
+                self._check_new_file(request)
+        elif isinstance(request, meta.SetAttributes):
+            self._check_attributes(request)
+        elif isinstance(request, meta.SetXattr | meta.RemoveXattr):
+            is_plain = request.name.startswith(b"user.") or request.name in ACLS
+            _require(is_plain, repr(request.name))
+        elif isinstance(request, meta.Rename):
+            _require(not request.flags & meta.RenameFlags.WHITEOUT, "a device")
+            self._check_moved(request)
+
+    def _check_new_file(self, request: meta.Create | meta.CreateUnnamed) -> None:
+        _require(getattr(request, "kind", Kind.FILE) not in _DEVICES, "a device")
+        directory = self._tables.inodes.get(request.parent)
+        if directory is not None and directory.mode & request.mode & SET_GROUP_ID:
+            _require(directory.gid in self._user.groups, f"a program of group {directory.gid}")
+
+    def _check_attributes(self, request: meta.SetAttributes) -> None:
+        inode, groups = self._tables.inodes.get(request.inode), self._user.groups
+        if inode is None:
+            return
+        _require(request.uid in (None, inode.uid), "another owner")
+        group = inode.gid if request.gid is None else request.gid
+        _require(group in (inode.gid, *groups), f"a file of group {group}")
+        runs_as_group = (request.mode or 0) & SET_GROUP_ID and inode.kind is not Kind.DIRECTORY
+        _require(not runs_as_group or group in groups, f"a program of group {group}")
+
+    def _check_moved(self, request: meta.Rename) -> None:
+        """A directory that gets another parent is changed itself (rename(2), EACCES)."""
+        if request.parent == request.new_parent:
+            return
+        places = [(request.parent, request.name)]
+        if request.flags & meta.RenameFlags.EXCHANGE:
+            places.append((request.new_parent, request.new_name))
+        for parent, name in places:
+            is_there = self._tables.inodes.get(parent) is not None
+            inode = self._named(parent, name) if is_there else None
+            if inode is not None and inode.kind is Kind.DIRECTORY:
+                may_write = self._permits(Needed(inode.number, Need.WRITE))
+                _require(may_write, f"directory {inode.number}")
+
+
+def _needs(request: Request[Any]) -> list[Needed]:
+    needs = NEEDS.get(type(request))
+    if needs is None:
+        name = type(request).__name__
+        raise TideError(Code.WRONG_ROLE, f"a machine with limited access may not send {name}")
+    return list(needs(request))
+
+
+def _sufficient(need: Need, inode: Inode) -> tuple[int, ...]:
+    """The permissions of which one is enough for who does not own the inode."""
+    is_directory = inode.kind is Kind.DIRECTORY
+    if need is Need.READ:
+        return (READ,) if is_directory else (READ, SEARCH)  # to run a program is to read it
+    if need is Need.SEARCH:
+        return (SEARCH,)
+    has_privileges = inode.mode & _SET_USER_ID or inode.mode & _RUNS_AS_GROUP == _RUNS_AS_GROUP
+    if need is Need.OWN or (need is Need.WRITE_BYTES and has_privileges):
+        return ()
+    return (WRITE | SEARCH,) if is_directory else (WRITE,)
+
+
+def _stored(kv: KeyValue, number: int) -> tuple[Inode | None, bytes | None]:
+    packed = kv.get(keys.numbered(keys.INODE, number)) if 0 < number <= keys.NUMBER_MAX else None
+    if packed is None:
+        return None, None
+    inode = decoded(packed)
+    return inode, Xattrs(kv).get(number, ACCESS) if inode.xattrs else None
+
+
+def _require(is_allowed: bool, what: str) -> None:
+    if not is_allowed:
+        raise TideError(Code.NOT_PERMITTED, what)

@@ -1,0 +1,86 @@
+"""Servers that run by configuration files get identities; and what a wrong identity is told."""
+
+import re
+import subprocess
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.fs.tls.certificates import new_authority
+from tidefs.tests.conftest import TIDEFS, call
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.laptop import Laptop
+
+
+@pytest.fixture
+def processes():
+    """They are ended after the mounts."""
+    running = []
+    yield running
+    for process in running:
+        process.terminate()
+        process.wait()
+
+
+@pytest.fixture
+def source(processes, stage, monkeypatch, wait_until):
+    """The address of a closed cluster."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(stage))
+    first, second = (f"tcp:127.0.0.1:{port}" for port in free_ports(2))
+    texts = {
+        "metaserver": f'server = 1\nlisten = ["{first}"]\nreplicas = 1\n',
+        "chunkserver": f'server = 2\nlisten = ["{second}"]\nmetaservers = ["{first}"]\n',
+    }
+    files = {role: stage / f"{role}.toml" for role in texts}
+    for role, file in files.items():
+        file.write_text(f'cluster = "sea"\nhost = "one"\ndata = "{stage / role}"\n{texts[role]}')
+    said = call("access", "issue", stage / "secrets", *files.values()).stdout
+    assert not (stage / "secrets" / "chunkserver-2" / "authority.key").exists()
+    call("metaserver", "--config", files["metaserver"], "--format")
+    for (role, file), line in zip(files.items(), said.splitlines(), strict=False):
+        file.write_text(f'identity = "{line.split()[-1]}"\n{file.read_text()}')
+        processes.append(subprocess.Popen([*TIDEFS, role, "--config", file]))
+    wait_until(lambda: call("status", first, check=False).returncode == Exit.OK)
+    return first.removeprefix("tcp:")
+
+
+@pytest.mark.mount
+@needs_fuse
+def test_a_laptop_is_let_in_while_a_metaserver_is_down(source, stage):
+    assert "machines that were let in" in call("status", source).stdout
+    token = re.search(r"(\w+)@", call("access", "add", source, "laptop").stdout)[1]
+    laptop, (down,) = Laptop(stage, "laptop"), free_ports(1)
+    laptop.mount(None, f"{token}@127.0.0.1:{down},{source}")
+    (laptop.point / "file").write_text("bytes" * 100_000)
+    call("umount", laptop.point)
+    laptop.mount(None, source)
+    assert (laptop.point / "file").read_text() == "bytes" * 100_000
+    assert "laptop  has access" in call("access", "list", source).stdout
+
+
+def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
+    own = stage / "tidefs" / "identities" / "sea"
+    foreign = new_authority("sea").certificate
+    for name, spoil, words in [
+        ("key.pem", lambda file: file.chmod(0o644), "chmod 600"),
+        ("key.pem", lambda file: file.unlink(), "new identity"),
+        ("certificate.pem", lambda file: file.write_text("torn"), "new identity"),
+        ("authority.pem", lambda file: file.write_bytes(b"\xff"), "new identity"),
+        ("authority.pem", lambda file: file.write_text(""), "new identity"),
+        ("authority.pem", lambda file: file.write_bytes(foreign), "not of this cluster"),
+        ("addresses", lambda file: file.write_text("tcp:other:1"), "name the server as it did"),
+    ]:
+        good = (own / name).read_bytes()
+        spoil(own / name)
+        done = call("status", source, check=False)
+        assert done.returncode != Exit.OK
+        assert words in done.stdout + done.stderr
+        assert "Traceback" not in done.stderr
+        (own / name).write_bytes(good)
+        (own / name).chmod(0o600)
+
+
+def test_an_address_that_others_cannot_use_is_refused_before_anything_is_made(stage):
+    done = call("up", stage / "cluster", "--address", "0.0.0.0", check=False)
+    assert done.returncode == Exit.USAGE
+    assert not (stage / "cluster").exists()

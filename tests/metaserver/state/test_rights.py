@@ -1,0 +1,113 @@
+"""A machine that is bound to one user can do what that user can, however it asks."""
+
+import pytest
+from tidefs.fs.acl import ACCESS, AclEntry, Tag, encode
+from tidefs.fs.attributes import Kind
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages import meta, modlog
+from tidefs.fs.messages.access import Access, AddAccess, RemoveAccess
+from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
+from tidefs.fs.snapshot_inodes import inode_in
+from tidefs.metaserver.state.entries import Reap, SecureCluster
+from tidefs.metaserver.state.rights import Rights
+from tidefs.metaserver.state.tables.sessions import nonce_of
+
+ANNA = 1000
+LAPTOP = Access(7, "laptop", uid=ANNA, groups=[ANNA])
+
+
+@pytest.fixture
+def ask(cluster):
+    """Apply a change of the laptop: the reply, or the code of the error."""
+    cluster.do(SecureCluster(b"certificate", b"key"))
+    cluster.do(AddAccess(LAPTOP))
+    session = cluster.session(nonce_of(b"n" * 16, LAPTOP.number))
+
+    def asked(request, payload=b""):
+        reply = cluster.apply(request, payload, session=session, sequence=cluster.index)
+        return reply.code if isinstance(reply, TideError) else reply
+
+    return asked
+
+
+def create(parent, mode=0o644):
+    return meta.Create(parent, b"new", Kind.FILE, mode, ANNA, ANNA, 0, True, False)
+
+
+def made(request, inode=0):
+    return modlog.Made(request.METHOD, list(as_sent(request)), 1, 0, inode)
+
+
+def test_each_change_of_a_batch_is_checked_after_those_before_it(cluster, ask):
+    common, begun = cluster.directory(mode=0o777), ask(modlog.BeginLog(0))
+    new = begun.first
+    changes = [
+        made(create(common), new),
+        made(meta.SetAttributes(new, mode=0o4755, uid=0)),
+        made(create(1), new + 1),
+        made(meta.SetAttributes(new, mode=0o600)),
+    ]
+    reply = ask(modlog.Reintegrate(begun.log, 1, changes))
+    refused = [(one.at, one.code) for one in reply.refused]
+    assert refused == [(1, Code.NOT_PERMITTED), (2, Code.ACCESS_DENIED)]
+    found = cluster.state.attributes(new)
+    assert (found.uid, found.mode) == (ANNA, 0o600)
+
+
+def test_a_change_behind_the_removal_of_its_machine_is_refused(cluster, ask):
+    common = cluster.directory(mode=0o777)
+    cluster.do(RemoveAccess(LAPTOP.name))
+    assert ask(create(common)) is Code.ACCESS_DENIED
+
+
+def test_a_program_of_others_loses_its_privileges_before_it_is_written(cluster, ask):
+    program = cluster.file(mode=0o4777)
+    write = meta.Commit(program, 0, None, [meta.Patch(0, 1)], [], 0, False)
+    assert ask(write, b"x") is Code.ACCESS_DENIED
+    assert ask(meta.SetAttributes(program, kill_privileges=True)).attributes.mode == 0o777
+    assert ask(write, b"x").attributes.size == 1
+    closed = cluster.file(b"closed", mode=0o4755)
+    assert ask(meta.SetAttributes(closed, kill_privileges=True)) is Code.ACCESS_DENIED
+
+
+def test_no_program_is_made_for_the_group_of_a_directory(cluster, ask):
+    common = cluster.directory(mode=0o2777)
+    assert ask(create(common, 0o2755)) is Code.NOT_PERMITTED
+    assert ask(create(common)).attributes.gid != ANNA
+
+
+def test_a_directory_of_others_is_not_moved_by_an_exchange(cluster, ask):
+    here, there = (cluster.directory(name, mode=0o777) for name in (b"here", b"there"))
+    cluster.directory(parent=there)
+    ask(create(here))
+    exchange = meta.Rename(here, b"new", there, b"dir", meta.RenameFlags.EXCHANGE)
+    assert ask(exchange) is Code.NOT_PERMITTED
+
+
+def test_the_sticky_bit_counts_in_the_trash(cluster, ask):
+    cluster.do(SetTrash(0, 100))
+    common = cluster.directory(mode=0o1777)
+    file = cluster.file(parent=common)
+    assert ask(meta.Unlink(common, b"file")) is Code.ACCESS_DENIED
+    cluster.do(meta.Unlink(common, b"file"))
+    cluster.do(Reap([file]))
+    (hour,) = cluster.state.tables.trash.bins
+    assert ask(meta.Unlink(inode_in(hour.number, common), b"file")) is Code.ACCESS_DENIED
+
+
+def test_an_access_list_counts_in_snapshots_and_in_the_trash(cluster):
+    cluster.do(SetTrash(0, 100))
+    file = cluster.file()
+    others = [AclEntry(tag, 4) for tag in (Tag.GROUP_OBJ, Tag.MASK, Tag.OTHER)]
+    all_but_anna = (AclEntry(Tag.USER_OBJ, 6), AclEntry(Tag.USER, 0, ANNA), *others)
+    cluster.do(meta.SetXattr(file, ACCESS, encode(all_but_anna), 0))
+    snapshot = cluster.do(CreateSnapshot(1, b"before"))
+    cluster.do(meta.Unlink(1, b"file"))
+    cluster.do(Reap([file]))
+    tables = cluster.state.tables
+    for where in (snapshot, *tables.trash.bins):
+        read = meta.GetContent(inode_in(where.number, file), 0)
+        Rights(tables, Access(8, "other", uid=ANNA + 1)).check(read)
+        with pytest.raises(TideError, match="for user 1000"):
+            Rights(tables, LAPTOP).check(read)

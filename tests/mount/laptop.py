@@ -1,0 +1,32 @@
+"""Another machine, as far as a mount can tell."""
+
+import os
+import subprocess
+
+from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS
+
+AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
+
+
+class Laptop:
+    """A machine with a host name of its own, so that its mount uses TCP."""
+
+    def __init__(self, folder, name):
+        self.name = name
+        self.folder = folder / name
+        self.point = self.folder / "files"
+        self.point.mkdir(parents=True)
+
+    def mount(self, release, source, *options):
+        """``tidefs mount`` of a release: a folder, or None for this one."""
+        path = {} if release is None else {"PYTHONPATH": str(release)}
+        homes = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(self.folder))
+        done = subprocess.run(
+            [*AS_ANOTHER, self.name, *TIDEFS, "mount", source, self.point, *options],
+            env={**os.environ, **homes, **path},
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
