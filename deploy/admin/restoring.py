@@ -2,14 +2,14 @@
 
 What is the same is not touched. Files are copied by the servers (copy_file_range(2)), under another
 name first, so each one is the old or the new one at any moment. Only when everything is there, what
-is not in the snapshot is removed.
+is not in the snapshot is removed. Other volumes below the directory are in no snapshot of it, so
+they stay as they are, with the directories that lead to them.
 """
 
 import filecmp
 import os
-import shutil
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ from ...fs.snapshot_inodes import NAME, split
 from ..exits import Exit, Failure
 
 UNFINISHED = ".being-restored-"
-"""Files have this before their names until they are complete."""
+"""Files have such a name until they are complete."""
 _PIECE_BYTES = 64 << 20
 
 
@@ -31,17 +31,23 @@ class Difference(NamedTuple):
 class Restoring:
     """One directory, and its snapshot."""
 
-    def __init__(self, source: Path, target: Path, told: Callable[[int, int], None]) -> None:
-        """``told`` is given how many files and bytes are restored so far."""
+    def __init__(
+        self, source: Path, target: Path, volumes: Collection[int], told: Callable[[int, int], None]
+    ) -> None:
+        """``volumes``: the roots of all others. ``told`` is given how many files and bytes are
+        restored so far."""
         self._source = source
-        self._target = target
+        self._target = target.resolve()
+        self._volumes = volumes
         self._told = told
         self._links: dict[int, Path] = {}
         """By inode, where a file with several names was restored."""
 
     def check_room(self, differences: list[Difference]) -> None:
         """Failure when there is no room for all files that must be copied."""
-        wanted = sum(one.status.st_size for one in differences if stat.S_ISREG(one.status.st_mode))
+        wanted = sum(
+            {one.status.st_ino: one.status.st_blocks * 512 for one in differences}.values()
+        )
         room = os.statvfs(self._target)
         free = room.f_bavail * room.f_frsize
         if wanted > free:
@@ -53,7 +59,11 @@ class Restoring:
 
     def differences(self) -> list[Difference]:
         """What is not as in the snapshot, parents first."""
-        return [*self._compare(Path())]
+        found = [*self._compare(Path(), is_there=True)]
+        # A file with several names is restored under all of them, and that changes directories.
+        inodes = {one.status.st_ino for one, is_same in found if not is_same}
+        parents = {one.path.parent for one, _ in found if one.status.st_ino in inodes}
+        return [one for one, _ in found if one.status.st_ino in inodes or one.path in parents]
 
     def restore(self, differences: list[Difference]) -> None:
         """Bring all of that back, then remove what is not in the snapshot."""
@@ -67,14 +77,21 @@ class Restoring:
             if stat.S_ISDIR(one.status.st_mode):
                 self._set_attributes(self._source / one.path, self._target / one.path, one.status)
 
-    def _compare(self, at: Path) -> Iterator[Difference]:
-        there = (self._source / at).lstat()
-        here = self._target / at
-        if _status(here) is None or not _is_same(here, self._source / at):
-            yield Difference(at, there)
-        if stat.S_ISDIR(there.st_mode):
+    def _compare(self, at: Path, *, is_there: bool) -> Iterator[tuple[Difference, bool]]:
+        """Everything in the snapshot, and whether it is the same. ``is_there``: its directory is
+        one in the present, too; it may be a symbolic link by now."""
+        then = (self._source / at).lstat()
+        now = _status(self._target / at) if is_there else None
+        if now is not None and now.st_ino in self._volumes:
+            return
+        yield (
+            Difference(at, then),
+            now is not None and _is_same(self._target / at, self._source / at),
+        )
+        if stat.S_ISDIR(then.st_mode):
+            is_directory = now is not None and stat.S_ISDIR(now.st_mode)
             for name in sorted(os.listdir(self._source / at)):
-                yield from self._compare(at / name)
+                yield from self._compare(at / name, is_there=is_directory)
 
     def _restore(self, one: Difference) -> None:
         source, target = self._source / one.path, self._target / one.path
@@ -83,11 +100,11 @@ class Restoring:
             if here is None or not stat.S_ISDIR(here.st_mode):
                 if here is not None:
                     target.unlink()
-                target.mkdir()
+                target.mkdir(mode=0o700)
             return
         if here is not None and stat.S_ISDIR(here.st_mode):
-            shutil.rmtree(target)
-        new = target.with_name(UNFINISHED + target.name[:200])
+            self._remove(target)
+        new = target.with_name(f"{UNFINISHED}{one.status.st_ino}")
         new.unlink(missing_ok=True)
         linked = self._links.get(one.status.st_ino)
         if linked is not None:
@@ -103,14 +120,22 @@ class Restoring:
         wanted = {*os.listdir(self._source / at)}
         for name in os.listdir(self._target / at):
             path = self._target / at / name
-            is_directory = stat.S_ISDIR(path.lstat().st_mode)
-            if name in wanted:
-                if is_directory:
-                    self._remove_others(at / name)
-            elif is_directory:
-                shutil.rmtree(path)
-            else:
-                path.unlink()
+            status = path.lstat()
+            if name not in wanted:
+                self._remove(path)
+            elif stat.S_ISDIR(status.st_mode) and status.st_ino not in self._volumes:
+                self._remove_others(at / name)
+
+    def _remove(self, path: Path) -> None:
+        """As ``rm -r``, within the volume."""
+        status = path.lstat()
+        if not stat.S_ISDIR(status.st_mode):
+            path.unlink()
+        elif status.st_ino not in self._volumes:
+            for name in os.listdir(path):
+                self._remove(path / name)
+            if not os.listdir(path):
+                path.rmdir()
 
     def _set_attributes(self, source: Path, target: Path, status: os.stat_result) -> None:
         os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
@@ -142,6 +167,8 @@ def _is_same(here: Path, there: Path) -> bool:
         return False
     if stat.S_ISLNK(then.st_mode):
         return os.readlink(here) == os.readlink(there)
+    if stat.S_ISDIR(then.st_mode):
+        return {*os.listdir(here)} == {*os.listdir(there)}
     return not stat.S_ISREG(then.st_mode) or filecmp.cmp(here, there, shallow=False)
 
 
@@ -165,7 +192,8 @@ def _copy(source: Path, target: Path, status: os.stat_result) -> None:
     elif not stat.S_ISREG(mode):
         os.mknod(target, mode, status.st_rdev)
     else:
-        with source.open("rb") as old, target.open("xb") as new:
+        target.touch(mode=0o600, exist_ok=False)  # others may not be allowed to read it
+        with source.open("rb") as old, target.open("r+b") as new:
             while os.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
                 pass
 
@@ -173,7 +201,7 @@ def _copy(source: Path, target: Path, status: os.stat_result) -> None:
 def snapshot_in(directory: Path, name: str) -> Path:
     """Where a snapshot is. Failure: there is none of this name."""
     path = directory / os.fsdecode(NAME) / name
-    if not path.is_dir():
+    if name in ("", ".", "..") or "/" in name or not path.is_dir():
         raise Failure(
             Exit.WRONG, f"{directory} has no snapshot {name}: `tidefs snapshot list` shows them"
         )

@@ -15,6 +15,7 @@ from ...fs.messages.snapshots import (
     SetSchedule,
     Snapshots,
 )
+from ...fs.messages.volumes import ListVolumes
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
 from ..exits import Exit, Failure
@@ -95,6 +96,12 @@ def create(place: Place, name: str) -> None:
 def listed(place: Place) -> Snapshots:
     """The snapshots of a directory, the oldest first, and its schedule."""
     return place.ask(lambda session: session.ask(ListSnapshots(place.inode)))
+
+
+def other_volumes(place: Place) -> set[int]:
+    """The roots of all volumes, but for the directory itself."""
+    found = place.ask(lambda session: session.ask(ListVolumes()))
+    return {volume.root for volume in found.volumes} - {place.inode}
 
 
 def kept(found: Snapshots) -> tuple[int, int]:

@@ -78,11 +78,20 @@ def restore(path: Path, name: str) -> None:
     """Make PATH what it was at the snapshot NAME.
 
     What is there before is kept in another snapshot, whose name is printed. Nobody should change
-    files below PATH meanwhile. If it is interrupted, repeat it.
+    files below PATH meanwhile. Other volumes below it stay as they are. If it is interrupted,
+    repeat it.
     """
     place = snapshots.place_of(path)
-    work = Restoring(snapshot_in(path, name), path, Progress(say, "restored"))
-    found = work.differences()
+    source, volumes = snapshot_in(path, name), snapshots.other_volumes(place)
+    work = Restoring(source, path, volumes, Progress(say, "restored"))
+    try:
+        found = work.differences()
+    except OSError as error:
+        raise Failure(
+            Exit.WRONG,
+            f"{error.filename or path}: {error.strerror}; nothing was changed: repeat the command"
+            " as somebody who can read all of it",
+        ) from None
     if not found:
         click.echo(f"{path} is as it was at {name}")
         return

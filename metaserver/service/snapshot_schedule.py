@@ -92,7 +92,9 @@ class SnapshotKeeper:
         if self._state.tables.inodes.get(directory) is None:
             await self._driver.perform(SetSchedule(directory, 0, 0))
             return
-        names = {one.name for one in self._state.snapshots() if one.directory == directory}
+        # Those of a schedule have their name as nonce. What people have made is theirs.
+        made = [one for one in self._state.tables.history.snapshots if one.nonce == one.name]
+        names = {one.name for one in made if one.directory == directory}
         found = due(schedule, names, self._clock.wall_ns())
         for name in found.made:
             await self._maker.create(CreateSnapshot(directory, name, name))

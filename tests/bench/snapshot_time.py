@@ -10,6 +10,7 @@ snapshot, and each of the directory itself, must have what it should.
 
 import argparse
 import contextlib
+import errno
 import itertools
 import random
 import statistics
@@ -17,7 +18,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from operator import methodcaller
 from pathlib import Path
 
 from tidefs.tests.bench.table import QUICK, Sizes, expect, library_archive
@@ -41,7 +43,9 @@ def main() -> None:
         archive = library_archive(QUICK if options.files < 10_000 else Sizes())
         times = _snapshots(work, archive, options.rounds)
         last = f"round-{options.rounds - 1}"
-        changed = _change(work / "tree", tree, random.Random(1))
+        changed = _change(
+            work / "tree", work / ".snapshots" / last / "tree", tree, random.Random(1)
+        )
         _compare(work / ".snapshots" / last / "tree", tree)
         _compare(work / "tree", changed)
         listing_s = _seconds("changes", work, "--since", last, "--files0")
@@ -106,22 +110,31 @@ def _unpacking(archive: Path, work: Path) -> Iterator[None]:
         thread.join()
 
 
-def _change(top: Path, before: Tree, randomness: random.Random) -> Tree:
+def _change(top: Path, snapshot: Path, before: Tree, randomness: random.Random) -> Tree:
     """Files are written, removed and moved, and the snapshot refuses that."""
     now = dict(before)
-    for number in range(CHANGES):
-        path = randomness.choice([*now]) if number % 100 == 0 else next(iter(now))
-        content = now.pop(path)
+    for number, path in enumerate(randomness.sample([*now], min(CHANGES, len(now)))):
+        content, new = now.pop(path), f"moved-{number}"
         match randomness.randrange(3):
             case 0:
-                (top / path).write_text(f"changed {number}")
+                _on_both(top, snapshot, path, methodcaller("write_text", f"changed {number}"))
                 now[path] = f"changed {number}"
             case 1:
-                (top / path).unlink()
+                _on_both(top, snapshot, path, Path.unlink)
             case _:
-                (top / path).rename(top / f"moved-{number}")
-                now[f"moved-{number}"] = content
+                _on_both(top, snapshot, path, methodcaller("rename", top / new))
+                now[new] = content
     return now
+
+
+def _on_both(top: Path, snapshot: Path, path: str, change: Callable[[Path], object]) -> None:
+    refusal = 0
+    try:
+        change(snapshot / path)
+    except OSError as error:
+        refusal = error.errno
+    expect(refusal, errno.EROFS, f"a change of {snapshot / path}")
+    change(top / path)
 
 
 def _compare(top: Path, wanted: Tree) -> None:

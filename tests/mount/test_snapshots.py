@@ -83,6 +83,8 @@ def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
 
     refused = snapshot("create", folder, "first", check=False)
     assert "has a snapshot first already" in refused.stderr
+    assert "has no snapshot ." in snapshot("restore", folder, ".", check=False).stderr
+    assert "is in a snapshot" in snapshot("create", before, check=False).stderr
     assert "there are: " in snapshot("remove", folder, "none", check=False).stderr
     listed = json.loads(snapshot("list", folder, "--json").stdout)["snapshots"]
     names = [one["name"] for one in listed]
@@ -95,12 +97,55 @@ def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
     folder.rmdir()
 
 
+def test_a_restore_leaves_other_volumes_alone(make_cluster, snapshot):
+    """They are in no snapshot of the directory, so nothing could bring them back."""
+    cluster = make_cluster()
+    point = cluster.mount()
+    cluster.call("volume", "create", cluster.folder, "older")
+    (point / "file").write_text("before")
+    snapshot("create", point, "first")
+    cluster.call("volume", "create", cluster.folder, "newer")
+    for path in ("file", "older/file", "newer/file"):
+        (point / path).write_text("after")
+    snapshot("restore", point, "first")
+    assert (point / "file").read_text() == "before"
+    assert [path.read_text() for path in point.glob("*er/file")] == ["after", "after"]
+
+
+def test_a_restore_brings_back_directories_that_are_something_else(make_cluster, snapshot):
+    folder = make_cluster().mount() / "work"
+    for name in ("linked", "replaced", "written"):
+        (folder / name).mkdir(parents=True)
+        (folder / name / "file").write_text(name)
+    seen = look(folder)
+    snapshot("create", folder, "first")
+    (folder / "linked").rename(folder / "moved")
+    (folder / "linked").symlink_to("moved")
+    shutil.rmtree(folder / "replaced")
+    (folder / "replaced").touch()
+    (folder / "written" / "file").write_text("in place")
+    snapshot("restore", folder, "first")
+    assert look(folder) == seen
+
+
+def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
+    cluster = make_cluster()
+    cluster.call("volume", "create", cluster.folder, "team", "--quota", "3MiB")
+    team = cluster.mount() / "team"
+    (team / "old").write_bytes(bytes([1]) * 2 * MIB)
+    snapshot("create", team, "first")
+    (team / "old").rename(team / "new")
+    assert "needs room" in snapshot("restore", team, "first", check=False).stderr
+    assert os.listdir(team) == ["new"]
+
+
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
     folder = make_cluster().mount() / "work"
     folder.mkdir()
+    snapshot("create", folder, "daily-report")  # it is none of the schedule
     assert "2 hourly and 1 daily" in snapshot("keep", folder, "--hourly", 2, "--daily", 1).stdout
     made = folder / ".snapshots"
-    wait_until(lambda: made.exists() and len(os.listdir(made)) == 2)
+    wait_until(lambda: made.exists() and len(os.listdir(made)) == 3)
     assert {name[:6] for name in os.listdir(folder / ".snapshots")} == {"hourly", "daily-"}
     assert "none" in snapshot("keep", folder).stdout
 
@@ -163,4 +208,4 @@ def test_an_untar_goes_on_meanwhile(make_cluster, snapshot, tmp_path):
     assert (compared.left_only, compared.right_only, compared.diff_files) == ([], [], [])
     for number in range(made):
         for path in (folder / ".snapshots" / str(number)).rglob("*/*"):
-            assert path.read_bytes() in (b"", path.name.encode() * 2_000)
+            assert (path.name.encode() * 2_000).startswith(path.read_bytes())  # tar writes pieces

@@ -54,6 +54,7 @@ def test_a_removed_project_comes_back_by_mv_on_another_mount(make_cluster, throw
     subprocess.run(["mv", found, there / "home" / "project"], check=True)
     assert look(there / "home" / "project") == seen
     assert look(here / "home" / "project") == seen
+    assert os.getxattr(project / "small", "user.colour") == b"blue"
 
 
 def test_a_replaced_file_comes_back(make_cluster, thrown_away):
