@@ -3,7 +3,8 @@
     python tests/bench/moving_copies.py
 
 On a real mount of a cluster of six chunkservers in three racks. One program writes, syncs, reads
-and checks each byte. The table has the latency of its calls in each phase.
+and checks each byte. The table has the latency of its calls in each phase. Beside it fio(1)
+writes and verifies, and an archive is unpacked and compared.
 """
 
 import argparse
@@ -15,6 +16,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tidefs.tests.deploy.background_work import Repeated, fio, unpacking
 from tidefs.tests.deploy.racks import Racks
 from tidefs.tests.deploy.verifying_writer import Call, VerifyingWriter
 
@@ -47,8 +49,9 @@ def phases(racks: Racks) -> list[tuple[str, Callable[[], None]]]:
         until(lambda: racks.have_three_copies_without("b"))
 
     def rack_on() -> None:
+        before = set(racks.copies())  # others are being made all the time
         racks.switch_on()
-        until(racks.are_apart)
+        until(lambda: racks.are_apart(before))
 
     def added() -> None:
         tidefs("chunkserver", "add", racks.folder, "--label", "rack=d")
@@ -90,7 +93,9 @@ def measure(racks: Racks, point: Path) -> None:
     """Print a row for each phase."""
     writer = VerifyingWriter(point / "verified")
     writer.prepare()
-    writer.start()
+    programs = [writer, Repeated(fio(point)), Repeated(unpacking(point.parent, point))]
+    for program in programs:
+        program.start()
     kinds = ["write", "fsync", "read", "create", "stat", "unlink"]
     sys.stdout.write(f"| p99, ms | s | {' | '.join(kinds)} | all | longest |\n")
     sys.stdout.write("|---|" + "---:|" * (len(kinds) + 3) + "\n")
@@ -103,9 +108,11 @@ def measure(racks: Racks, point: Path) -> None:
         cells = " | ".join(f"{ms:.1f}" for ms in each)
         sys.stdout.write(f"| {name} | {time.monotonic() - began:.0f} | {cells} |\n")
         sys.stdout.flush()
-    writer.stop()
-    if writer.failure:
-        raise SystemExit(f"an application saw {writer.failure}")
+    for program in programs:
+        program.stop()
+        if program.failure:
+            raise SystemExit(f"an application saw {program.failure}")
+    until(racks.are_apart)
 
 
 if __name__ == "__main__":

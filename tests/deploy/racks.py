@@ -71,10 +71,10 @@ class Racks:
         """``tidefs status --json``."""
         return json.loads(self._command("status", self.folder, "--json", check=False).stdout)
 
-    def are_apart(self) -> bool:
+    def are_apart(self, only: set[str] | None = None) -> bool:
         """Whether each chunk has three copies, each in another rack, and nothing is wrong."""
         status = self.status()
-        copies = self.copies()
+        copies = {name: racks for name, racks in self.copies().items() if not only or name in only}
         return (
             bool(copies)
             and all(len(racks) == len(set(racks)) == 3 for racks in copies.values())
