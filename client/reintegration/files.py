@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
-from ...fs.messages.meta import Create, CreateUnnamed, Link, Publish, SetAttributes
+from ...fs.messages.meta import Create, CreateUnnamed, Link, Publish, SetAttributes, SetXattr
 from ..disconnected.change_log import ChangeLog
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.inode_numbers import Numbers
@@ -31,7 +32,10 @@ class Files:
         tree: Tree,
         log: ChangeLog,
         numbers: Numbers,
+        forget: Callable[[list[int]], None],
     ) -> None:
+        """``forget``: what the mount has cached of these inodes is out of date."""
+        self._forget = forget
         self._meta = meta
         self._remote = remote
         self._uploads = uploads
@@ -91,13 +95,18 @@ class Files:
     async def _is_equal(self, inode: int, there: Attributes) -> bool:
         return there.kind is Kind.FILE and await self._uploads.is_equal(inode, there)
 
-    async def _make(self, inode: int, request: Create, home: int, name: bytes) -> Attributes:
-        """Make a file with the bytes of this machine."""
+    async def _make(
+        self, inode: int, request: Create, home: int, name: bytes, *, is_copy: bool = False
+    ) -> Attributes:
+        """Make a file with the bytes of this machine. ``is_copy``: of one that the servers had, so
+        no later change brings its extended attributes."""
         if self._uploads.has(inode):
             unnamed = CreateUnnamed(
                 home, request.mode, request.uid, request.gid, request.umask, linkable=True
             )
             async with self._uploads.unnamed(inode, unnamed, self._mtime_ns(inode)) as file:
+                if is_copy:
+                    await self._copy_xattrs(inode, file.inode)
                 self._places.sends_as(NewFile(file, self._uploads.version(inode)))
                 reply = await self._meta.call(Link(file.inode, home, name))
         else:
@@ -111,6 +120,14 @@ class Files:
             return reply.attributes
         time = SetAttributes(reply.attributes.inode, mtime_ns=self._mtime_ns(inode))
         return (await self._meta.call(time)).attributes
+
+    async def _copy_xattrs(self, inode: int, there: int) -> None:
+        for name, value in [*self._tree.tables.xattrs.of(inode)]:
+            try:
+                await self._meta.call(SetXattr(there, name, value, 0))
+            except TideError as error:
+                if error.code is not Code.NOT_PERMITTED:  # a limited machine cannot set all
+                    raise
 
     def _mtime_ns(self, inode: int) -> int:
         known = self._tree.inode(inode)
@@ -135,7 +152,7 @@ class Files:
             await self._replace(inode, before, now)
         elif await self._uploads.is_equal(inode, now):
             self._places.learn(inode, now, bytes_too=True)
-        elif not await self.append(inode, now, inode):
+        elif await self.append(inode, now, inode) is None:
             await self._copy(inode, Why.UPDATE_UPDATE, CHANGED_TOO)
 
     async def _replace(self, inode: int, before: Attributes, now: Attributes) -> None:
@@ -162,12 +179,13 @@ class Files:
             lost = "what was written here is not on this machine any more: its cache was damaged"
             self._places.report(Why.REFUSED, path, lost)
 
-    async def append(self, inode: int, there: Attributes, old: int) -> bool:
-        """Merge what both have appended to a file, if they have done nothing else; whether that was
-        so. ``old``: the inode that the file had before, 0: there was none."""
+    async def append(self, inode: int, there: Attributes, old: int) -> Attributes | None:
+        """Merge what both have appended to a file, if they have done nothing else. The version on
+        the servers that later changes are based on; None: they have done more. ``old``: the inode
+        that the file had before, 0: there was none."""
         known, base = self._tree.inode(inode), self._log.base(old)
         if known is None or not old:
-            return False
+            return None
         before = self._places.before(old, there)
         sent = (0, 0) if base is None else (base.sent_at, base.sent_bytes)
         merged = await self._uploads.append(
@@ -179,13 +197,15 @@ class Files:
             partial(self._places.may_be_sent, old),
         )
         if merged is None:
-            return False
+            return None
         known = self._tree.inode(inode)
         if merged.is_newest and known is not None:
             known.size = merged.attributes.size
             self._tree.tables.inodes.put(known)
             self._places.learn(inode, merged.attributes, bytes_too=True)
-        return True  # else a later change brings the rest
+            self._forget([inode])  # at once: the new bytes must not be read with the old size
+            return merged.attributes
+        return there  # a later change brings the rest
 
     # --- both versions
 
@@ -220,7 +240,7 @@ class Files:
             parent,
             home,
             name,
-            partial(self._make, inode, request, home),
+            partial(self._make, inode, request, home, is_copy=True),
             partial(self._is_equal, inode),
         )
         self._numbers.add(inode, made.attributes.inode)

@@ -98,8 +98,10 @@ class Merger:
         local: Local,
         numbers: Numbers,
         host: str,
+        forget: Callable[[list[int]], None],
     ) -> None:
-        """``meta``: the servers themselves, who know their own numbers only."""
+        """``meta``: the servers themselves, who know their own numbers only. ``forget``: see
+        ``Files``."""
         self._meta = meta
         self._uploads = uploads
         self._tree = tree = local.tree
@@ -110,7 +112,7 @@ class Merger:
         self._places = Places(
             meta, self._remote, tree, log, numbers, local.conflicts, host, local.journal.commit
         )
-        self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers)
+        self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
         self._waits_for_room = ROOM_PATIENCE_S
         self._left: set[int] = set()
         """Files that stay with others, though they were moved here."""
@@ -392,7 +394,10 @@ class Merger:
             await send(self._log.name_there(*new), displaced)
             return
 
+        appended: Attributes | None = None
+
         async def is_same(there: Attributes) -> bool:
+            nonlocal appended
             if there.kind is not Kind.FILE or moved.kind is not Kind.FILE:
                 return False
             if moved.size and not self._uploads.has(change.target):
@@ -401,7 +406,8 @@ class Merger:
                 return False  # others have written bytes that are nowhere else
             if await self._uploads.is_equal(change.target, there):
                 return True
-            return await self._files.append(change.target, there, change.displaced)
+            appended = await self._files.append(change.target, there, change.displaced)
+            return appended is not None
 
         is_contested = displaced is not None and change.displaced
         base = await self._files.ancestor(change.displaced) if is_contested else ""
@@ -412,7 +418,7 @@ class Merger:
                 reply = await self._claims.send(Unlink(source, name))
             self._places.learn_directory(request.parent, reply.parent)
             self._numbers.add(change.target, made.attributes.inode)
-            self._places.learn(change.target, made.attributes, new, bytes_too=True)
+            self._places.learn(change.target, appended or made.attributes, new, bytes_too=True)
         elif made.name == new[1]:
             if change.displaced and await self._remote.attributes(change.displaced) is None:
                 path = self._places.path(*new)

@@ -174,7 +174,9 @@ class Reintegration:
         local, numbers = self._local, self._servers.numbers
         batches = self._batches(core, claims)
         uploads = Uploads(core, self._containers, local.log)
-        merger = Merger(core.meta, claims, uploads, local, numbers, self._host)
+        merger = Merger(
+            core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
+        )
         self._sent = 0
         log.info("%d changes are sent", len(local.log))
         while self._may_send() and local.log:

@@ -205,7 +205,7 @@ class Uploads:
         if ours[:before_bytes] != theirs[:before_bytes] or b"\0" in tail + theirs[before_bytes:]:
             return None
         if theirs.endswith(tail) and there.mtime_ns == mtime_ns:
-            return Merged(there, is_newest=True)  # it was sent, and the reply was lost
+            sent_at, sent_bytes = len(theirs) - len(tail), len(tail)  # the reply was lost
         is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
         if is_sent:  # so it was, and others have appended more since
             tail = tail[sent_bytes:]

@@ -95,10 +95,11 @@ class Recovery:
 
     async def ended(self, inode: int) -> None:
         """Return when they are published. NOT_CACHED if it takes servers, and none answers."""
-        if inode in self._unknown:
-            raise TideError(Code.NOT_CACHED, f"inode {inode}")
-        if inode in self._under_way:
-            await self._under_way[inode].wait()
+        while inode in self._under_way:
+            if inode in self._unknown and self._containers.is_cut_off():
+                raise TideError(Code.NOT_CACHED, f"inode {inode}")
+            with trio.move_on_after(ASK_AGAIN_MS / 1000):
+                await self._under_way[inode].wait()
 
     async def _publish_all(self, inode: int) -> None:
         try:

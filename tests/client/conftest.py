@@ -342,7 +342,7 @@ class FakeMeta:
             self.cluster.promises.setdefault(inode, {})[self] = bool(alone)
         return replace(reply, promised=True)
 
-    def _space(self, inode):
+    def _space(self, inode, was_refused):
         volume = self.cluster.state.volume_of(inode)
         free_bytes = volume.bytes_max - volume.stored_bytes if volume.bytes_max else 1 << 39
         return meta.Space(1 << 40, max(0, free_bytes), 10, by_quota=bool(volume.bytes_max))

@@ -212,7 +212,8 @@ class Admin(Process):
                         continue
                     await self._call(ports, nursery, place.addresses[0], request)
                 except TideError as error:
-                    if error.code not in TRY_AGAIN:
+                    is_full = error.code is Code.NO_SPACE and self.cluster.conditions.disk_was_full
+                    if error.code not in TRY_AGAIN and not is_full:
                         raise ViolationError(f"{request} failed with {error!r}") from None
                     self._note(f"not yet: {error}")
                 else:

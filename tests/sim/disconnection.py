@@ -9,7 +9,7 @@ from tidefs.client.client import Disconnection
 from tidefs.client.disconnected.conflicts import Conflict, Kind
 from tidefs.client.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
@@ -115,13 +115,24 @@ async def check_agreement(cluster: Cluster) -> None:
         if client.host not in cluster.mounts:
             continue
         user = User(cluster.mounts[client.host].vfs, ())
-        snapshot = await Snapshot.take(user, cluster.conditions.excuse)
+        snapshot = await _look_connected(cluster, client.host, user)
         user.forget()
         if first is None:
             first = client.host, snapshot
             continue
         for wrong in _differences(first[1], snapshot, has_bytes=has_bytes):
             raise ViolationError(f"{first[0]} and {client.host} see different things: {wrong}")
+
+
+async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
+    """A mount may notice a cut only when it is healed, and be without servers once more."""
+    try:
+        return await Snapshot.take(user, cluster.conditions.excuse)
+    except TideError as error:
+        if error.code is not Code.NOT_CACHED or not _has_unsent(cluster, host):
+            raise
+    await met_servers(cluster, host)
+    return await Snapshot.take(user, cluster.conditions.excuse)
 
 
 def _differences(one: Snapshot, other: Snapshot, *, has_bytes: bool) -> Iterator[str]:

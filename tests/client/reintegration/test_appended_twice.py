@@ -7,7 +7,7 @@ from tidefs.client.disconnected.logged import request_of
 from tidefs.client.reintegration.batch import Batches
 from tidefs.client.reintegration.merge import Merger
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Publish
+from tidefs.fs.messages.meta import Publish, Unlink
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.conftest import FakeMeta
 
@@ -297,3 +297,38 @@ async def test_the_mount_is_killed_while_the_merged_text_is_sent(autojump_clock,
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n"}
         assert not anna.conflicts()
+
+
+async def test_a_file_is_saved_again_right_after_it_was_merged(autojump_clock, two, monkeypatch):
+    exchange, found = FakeMeta.exchange, []
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if isinstance(request, Unlink) and not found:  # of the name that the editor has used
+            found.append(await anna.get(F))
+            await anna.put("/newer", found[0] + b"4\n")
+            await anna.move("/newer", F)
+        return await exchange(self, request, payload, session=session)
+
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        await save(anna, "replaced", b"1\n2\n")
+        await bert.put(F, b"1\n3\n")
+        assert await anna.get(F) == b"1\n2\n"
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        assert found == [b"1\n3\n2\n"]
+        assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n4\n"}
+        assert not anna.conflicts()
+
+
+async def test_the_merged_text_is_here_though_its_answer_was_lost(autojump_clock, two, lost):
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        await anna.put(F, b"1\n2\n")
+        await bert.put(F, b"1\n3\n")
+        lost.append(trio.lowlevel.checkpoint)
+        await anna.come_back()
+        assert not lost
+        assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n"}

@@ -1,0 +1,19 @@
+"""A file that stays after a conflict has its extended attributes, and so its access list."""
+
+import pytest
+from tidefs.fs.messages.meta import GetXattr
+from tidefs.tests.sim.user import settled
+
+
+@pytest.mark.parametrize("is_removed", [True, False], ids=["removed", "changed"])
+async def test_our_version_has_them(autojump_clock, two, is_removed):
+    async with two() as (anna, bert):
+        await anna.put("/f", b"old")
+        await settled(anna.vfs.setxattr((await anna.look("/f")).inode, b"user.tag", b"blue", 0))
+        await anna.leave()
+        await anna.put("/f", b"ours")
+        await (bert.remove("/f") if is_removed else bert.put("/f", b"theirs"))
+        await anna.come_back()
+        (conflict,) = anna.conflicts()
+        ours = await bert.look(conflict.ours)
+        assert (await bert.remote.call(GetXattr(ours.inode, b"user.tag"))).value == b"blue"
