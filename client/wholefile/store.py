@@ -668,7 +668,8 @@ class Containers:
             whole = Whole(*parts)
             container = Container(self, whole.inode, whole.version, whole.size, path)
             container.checksum = whole.checksum
-            container.verified = False
+            # An empty file is opened without waiting, so also without ``verify``.
+            container.verified = not whole.size and not _size(self._disk, path)
         elif len(parts) == 3 and path.startswith((_KEPT, _OPEN)):
             inode, version, _ = parts
             container = Container(self, inode, version, _size(self._disk, path), path)

@@ -5,6 +5,7 @@ import random
 import pytest
 import trio
 from tidefs.client.disconnected.connectivity import Order
+from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.wholefile.only_here import open_here
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
@@ -279,4 +280,23 @@ async def test_a_kill_before_any_byte_has_changed_makes_no_conflict(autojump_clo
         assert await anna.get("/file") == b"as it was"
         await anna.come_back()
         assert await ben.tree() == {"/file": b"what Ben has written"}
+        assert anna.conflicts() == []
+
+
+async def test_a_file_that_was_emptied_stays_so_though_later_mounts_open_it(autojump_clock):
+    async with laptops("anna", "ben") as (anna, ben):
+        await ben.put("/file", b"as it was")
+        await anna.leave()
+        await anna.user.change((b"file",), NewAttributes(size=0))
+        for _ in range(2):
+            await anna.servers.sync()
+            anna.kill()
+            await start_alone(anna)
+            assert await anna.get("/file") == b""
+            await anna.put("/other", b"more")
+        await anna.servers.sync()
+        anna.kill()
+        await start_alone(anna)
+        await anna.come_back()
+        assert await ben.get("/file") == b""
         assert anna.conflicts() == []
