@@ -10,6 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 import trio
+from tidefs.client.disconnected.connectivity import State
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import RenameFlags
@@ -75,6 +76,7 @@ class Traveller(Sharer):
         self._is_first = number == 0
         self._host = f"c{number}"
         self._updates = updates
+        updates.states = cluster.states
         self._has_looked = False
 
     async def prepare(self, user: User) -> None:
@@ -112,7 +114,6 @@ class Traveller(Sharer):
         self._cluster.trace.note("check", summary)
         listed = listed_files(self._cluster)
         kept = [int(number) for data in listed.values() for number in UNIT.findall(data)]
-        self._updates.states = self._cluster.states
         for wrong in self._updates.wrong(files, kept):
             raise ViolationError(f"{wrong}; there are {files}, {[*listed]}, and {conflicts}")
 
@@ -198,6 +199,7 @@ class Traveller(Sharer):
         await self._try("close", file.close)
         # From here on it is done: under which name does not matter.
         self._answered(change)
+        self._check_same_names(since)
         removal = self._begin(since, found, removes=True)
         move = partial(self.user.rename, new, path, RenameFlags.NONE)
         await self._try(f"rename {as_text(new)} {as_text(path)}", move)
@@ -206,6 +208,7 @@ class Traveller(Sharer):
     async def _remove(self) -> None:
         path, since = self._some_path(), trio.current_time()
         _, found = await self._try(f"read {as_text(path)}", partial(self.user.read_all, path))
+        self._check_same_names(since)
         removal = self._begin(since, found, removes=True)
         await self._try(f"unlink {as_text(path)}", partial(self.user.unlink, path))
         self._answered(removal)
@@ -221,7 +224,8 @@ class Traveller(Sharer):
         await self._try(f"link {as_text(path)} {as_text(new_path)}", link)
 
     async def _look_again(self, path: Path, change: Change) -> None:
-        """What one has written is there, unless others have replaced it just then."""
+        """What one has written is there, unless others have replaced it just then, or moved it
+        before the link went."""
         try:
             _, found = await self._try(f"see {as_text(path)}", partial(self.user.read_all, path))
         except NotNowError:
@@ -229,11 +233,19 @@ class Traveller(Sharer):
         if change.number not in self._numbers_in(found):
             mount = self._cluster.mounts[self._host]
             assert mount.disconnection is not None
-            if mount.disconnection.servers.emulates:
+            if not mount.disconnection.servers.emulates:
+                change.excused = True
+            elif self._updates.state_at(self._host, change.since) is not State.CONNECTED:
                 raise ViolationError(f"{self.name} does not see its update {change.number}")
-            change.excused = True
 
     # --- the parts -----------------------------------------------------------------------------
+
+    def _check_same_names(self, since: float) -> None:
+        """A name that was read without servers may be that of another file once they are back. To
+        remove that would be this application's doing, and no loss."""
+        for at, host, state in self._cluster.states:
+            if at >= since and host == self._host and state is State.CONNECTED:
+                raise NotNowError
 
     def _some_path(self) -> Path:
         return (*self._random.choice(PLACES), self._random.choice(NAMES))

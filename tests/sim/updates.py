@@ -153,6 +153,10 @@ class Updates:
         sent = next((at for at, state in following if state is State.CONNECTED), inf)
         return other.since <= sent and other.answered >= begun
 
+    def state_at(self, host: str, moment: float) -> State:
+        """That of a machine."""
+        return self._since(host, moment)[0]
+
     def _since(self, host: str, moment: float) -> tuple[State, list[tuple[float, State]]]:
         """The state of a machine at a moment, and what followed."""
         known = [(since, state) for since, name, state in self.states if name == host]
