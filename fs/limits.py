@@ -69,6 +69,7 @@ APPEND_TURN_MS = 50  # how long a mount keeps its turn to append to a file if no
 
 # Promises.
 PROMISES_MAX = 1 << 19  # of all sessions together; the oldest are recalled to make room
+DOWNGRADED_MIN = 256  # with fewer exclusive promises a snapshot just recalls them
 PROMISES_RECALLED_AT_ONCE = PROMISES_MAX // 64  # to make room
 # how long a reply may take to reach the kernel, which counts a lease from then
 KERNEL_LEASE_MARGIN_MS = 1_000

@@ -5,7 +5,7 @@ ignored.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from itertools import islice
 
 import msgspec
@@ -221,6 +221,12 @@ class AttributesCache:
         if known is not None:
             known.promise = 0
             known.exclusive = False
+
+    def downgrade(self, kept: Container[int]) -> None:
+        """Exclusive promises become shared ones, except those that are ``kept``."""
+        for inode, known in self._known.items():
+            if known.exclusive and inode not in kept:
+                known.exclusive = False
 
     def recall_all(self, kept: Iterable[int] = ()) -> None:
         """There is a new connection: all promises end, except exclusive ones that were ``kept``."""

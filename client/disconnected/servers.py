@@ -711,6 +711,11 @@ class DisconnectableServers:
             return []
         return [self.numbers.there(inode) for inode in self._events.claims()]
 
+    def downgraded(self) -> list[int]:
+        if self.emulates or self._events is None:
+            return []
+        return [self.numbers.there(inode) for inode in self._events.downgraded()]
+
     def granted(self, notice: LocksGranted) -> None:
         if not self.emulates and self._events is not None:
             self._events.granted(notice)

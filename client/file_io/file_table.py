@@ -99,6 +99,11 @@ class FileTable:
         """The files of which the kernel may cache pages."""
         return [file for file in self._files.values() if file.paged]
 
+    def in_use(self) -> list[int]:
+        """The inodes of files that are open, or have changes."""
+        files = self._files.values()
+        return [one.inode for one in files if one.openings or one.modified or one.lock.locked()]
+
     def modified(self) -> list[File]:
         """The files with uncommitted changes."""
         return [file for file in self._files.values() if file.modified]

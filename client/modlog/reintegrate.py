@@ -79,6 +79,7 @@ _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure)
 _ROOM = GetSpace()
+_ABOUT_ROOM = (_ROOM, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is sent again: in another session, or with other chunks."""
@@ -297,7 +298,7 @@ class Reintegrator:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if not self._log or isinstance(request, _NEVER_WAIT) or request == _ROOM:
+        if not self._log or isinstance(request, _NEVER_WAIT) or request in _ABOUT_ROOM:
             return False
         if isinstance(request, GetLayout | Claim) and request.inode in self._staging.inodes:
             return False

@@ -121,6 +121,10 @@ class Claims:
         rest = [] if self._next is None else self._next.claims()
         return [*rest, *(inode for inode in self._held if inode not in rest)]
 
+    def downgraded(self) -> list[int]:
+        self._held.intersection_update(self._in_use)
+        return [*sorted(self._held), *([] if self._next is None else self._next.downgraded())]
+
     def linked(self) -> None:
         if self._next is not None:
             self._next.linked()

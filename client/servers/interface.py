@@ -39,6 +39,10 @@ class SessionEvents(Protocol):
         the new connection."""
         ...
 
+    def downgraded(self) -> list[int]:
+        """Exclusive promises become shared ones; the inodes of those that are in use, and stay."""
+        ...
+
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
         """The promises of these inodes end. The recall is answered when what is returned was
         awaited."""

@@ -20,6 +20,7 @@ from ...fs.limits import CALL_TIMEOUT_MS, RECALL_PATIENCE_MS, SESSION_KEEPALIVE_
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession
+from ...fs.messages.promises import Downgrade, Downgraded
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Identity, Incoming, Peer
@@ -95,6 +96,10 @@ class LinkEvents(Protocol):
     def claims(self) -> list[int]:
         """All promises end now, except exclusive ones of inodes that are being written: these,
         which the session takes to the next link."""
+        ...
+
+    def downgraded(self) -> list[int]:
+        """Exclusive promises become shared ones; the inodes of those that stay."""
         ...
 
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
@@ -233,6 +238,9 @@ class LinkKeeper:
                 pace.reset()
 
     def _handle(self, incoming: Incoming) -> Awaitable[None] | None:
+        if isinstance(incoming.request, Downgrade):
+            incoming.reply(Downgraded(self._events.downgraded()))
+            return None
         received = incoming.peer, incoming.request.METHOD, pack(incoming.request)
         done = self._answering.get(received)
         if done is None:

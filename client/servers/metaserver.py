@@ -267,6 +267,11 @@ class MetaClient:
         self.recalls += 1
         return [] if self._events is None else self._events.claims()
 
+    def downgraded(self) -> list[int]:
+        """The exclusive promises that stay, while the others become shared ones."""
+        self.recalls += 1
+        return [] if self._events is None else self._events.downgraded()
+
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
         """A notice, or a request."""
         if isinstance(request, LocksGranted):

@@ -113,6 +113,12 @@ class Recalls:
             else:
                 return
 
+    def downgrade(self, locked: Iterable[int]) -> list[int]:
+        """Only what is open, ``locked`` or not sent yet stays promised exclusively; its inodes."""
+        kept = {*self._files.in_use(), *self._reintegrator.held(), *locked}
+        self._attributes.downgrade(kept)
+        return sorted(kept)
+
     def keep(self, locked: Iterable[int]) -> list[int]:
         """The session is about to be resumed on a new connection. Other clients may get promises
         from then on, so those of this mount end. Inodes with changes that must not be seen in part

@@ -142,6 +142,10 @@ class Vfs:
         """Locks that were waited for are granted."""
         self.core.locks.manager.granted(notice)
 
+    def downgraded(self) -> list[int]:
+        """Exclusive promises become shared ones; the inodes of those that are in use, and stay."""
+        return self.core.recalls.downgrade(self.core.locks.kept_claims())
+
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
         """The promises of these inodes end now. Before the recall is answered, the servers hear in
         this order of locks that were released, of what was done under the promises, and of files

@@ -86,3 +86,18 @@ class Confirm(Request[Nodes]):
     """
 
     inodes: list[int]
+
+
+class Downgraded(Message):
+    """``kept``: the inodes that stay promised exclusively, as far as they were."""
+
+    kept: list[int]
+
+
+@method(0x0175)
+class Downgrade(Request[Downgraded]):
+    """Metaserver to client: exclusive promises that are not in use are shared ones from now on.
+
+    It comes before a snapshot. So a mount that has made many files keeps its caches, and only what
+    it is working on must be recalled.
+    """

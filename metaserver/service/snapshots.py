@@ -1,7 +1,7 @@
 """Makes snapshots: one consistent cut of all files.
 
-A client may have changes that it has not sent, under exclusive promises. So all of these are
-recalled first, and none is given meanwhile. Then the chunkservers are told to take no more writes
+A client may have changes that it has not sent, under exclusive promises. So all of these
+end first, and none is given meanwhile. Then the chunkservers are told to take no more writes
 at the versions that clients have, and no new ones are granted until the snapshot is in the log.
 From then on a write to one of its chunks needs a copy.
 """
@@ -46,17 +46,17 @@ class SnapshotMaker:
         """See the request."""
         self._state.precheck(request)
         await self._chunks.wait_settled()
-        pending = self._coherence.begin(NO_SESSION, request)
-        try:
-            with self._coherence.no_new_claims():
+        async with self._coherence.no_new_claims():
+            pending = self._coherence.begin(NO_SESSION, request)
+            try:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
                     made = await self._cut(request, pending)
                     if made is not None:
                         return made
-        finally:
-            self._coherence.end(pending)
+            finally:
+                self._coherence.end(pending)
 
     async def _cut(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
         """None when it must be tried again: somebody has got an exclusive promise meanwhile, or a

@@ -13,8 +13,8 @@ it holds exclusively. A change waits for recalls, and for changes that are in th
 for nothing. A read waits for recalls only. A claim waits for all of these, and for earlier claims.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from itertools import islice
 from typing import Any, TypeAlias
 
@@ -111,12 +111,13 @@ class Coherence:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
 
-    @contextmanager
-    def no_new_claims(self) -> Iterator[None]:
+    @asynccontextmanager
+    async def no_new_claims(self) -> AsyncIterator[None]:
         """Meanwhile nobody gets an exclusive promise, except for what a client has created under
-        one that it had."""
+        one that it had. Those that are not in use have mostly become shared ones."""
         self._barriers += 1
         try:
+            await self._recalls.downgrade()
             yield
         finally:
             self._barriers -= 1
@@ -256,8 +257,8 @@ class Coherence:
         return (*found, *self._promises.exclusive) if isinstance(change, _OF_ALL) else found
 
     def _extend_write_set(self, pending: PendingChange) -> None:
-        found = self._write_set(pending.change)
-        more = tuple(inode for inode in found if inode not in pending.inodes)
+        found, known = self._write_set(pending.change), set(pending.inodes)
+        more = tuple(inode for inode in found if inode not in known)
         self._promises.changing.add(pending.session, more)
         pending.inodes += more
 

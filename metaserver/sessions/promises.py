@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 
-from ...fs.limits import PROMISES_MAX
+from ...fs.limits import PROMISES_MAX, PROMISES_RECALLED_AT_ONCE
 from .counted_marks import NO_SESSION, CountedMarks
 
 GENERATION = 256
@@ -129,8 +129,22 @@ class Promises:
 
     @property
     def exclusive(self) -> tuple[int, ...]:
-        """All inodes that are held exclusively."""
-        return tuple(self._exclusive)
+        """All inodes that are held exclusively, or were until a recall that is pending."""
+        recalls = (one for of_one in self._pending_by_session.values() for one in of_one)
+        return (*self._exclusive, *(inode for one in recalls for inode in sorted(one.exclusive)))
+
+    def exclusive_by_session(self) -> dict[int, list[int]]:
+        """What each session holds exclusively."""
+        found: dict[int, list[int]] = {}
+        for inode, session in self._exclusive.items():
+            found.setdefault(session, []).append(inode)
+        return found
+
+    def downgrade(self, session: int, inodes: Iterable[int]) -> None:
+        """Its exclusive promises on these are shared ones from now on."""
+        for inode in inodes:
+            if self._exclusive.get(inode) == session:
+                del self._exclusive[inode]
 
     def held_among(self, inodes: range) -> list[int]:
         """Those on which any session holds a promise. This looks at all promises."""
@@ -173,12 +187,17 @@ class Promises:
         return False
 
     def recall(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
-        """Recall what other sessions hold on these: one PendingRecall for each session."""
+        """Recall what other sessions hold on these: one PendingRecall for each session, or as many
+        as it takes to fit them into messages."""
         found: dict[int, list[int]] = {}
         for inode in dict.fromkeys(inodes):  # a listing may name one several times
             for holder in self._others(session, inode):
                 found.setdefault(holder, []).append(inode)
-        return [self._recall(holder, held) for holder, held in found.items()]
+        return [
+            self._recall(holder, held[start : start + PROMISES_RECALLED_AT_ONCE])
+            for holder, held in found.items()
+            for start in range(0, len(held), PROMISES_RECALLED_AT_ONCE)
+        ]
 
     def recall_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
         """As ``recall``, only exclusive promises."""

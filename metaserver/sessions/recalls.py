@@ -14,9 +14,14 @@ import msgspec
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import CONFIRMED_MAX, PROMISES_RECALLED_AT_ONCE
+from ...fs.limits import (
+    CONFIRMED_MAX,
+    DOWNGRADED_MIN,
+    PROMISES_RECALLED_AT_ONCE,
+    RECALL_PATIENCE_MS,
+)
 from ...fs.messages.base import Message
-from ...fs.messages.promises import Nodes, Recall
+from ...fs.messages.promises import Downgrade, Nodes, Recall
 from ...fs.rpc.peer import Peer
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
@@ -153,6 +158,24 @@ class Recalls:
         for recall in list(left):
             recall.then(one_is)
         await complete.wait()
+
+    async def downgrade(self) -> None:
+        """Have sessions with many exclusive promises give up those that they do not use. Nobody may
+        get a new one meanwhile, except on what it creates."""
+        async with trio.open_nursery() as nursery:
+            for session, inodes in self._promises.exclusive_by_session().items():
+                peer = self._connections.peer_of(session)
+                if peer is not None and len(inodes) >= DOWNGRADED_MIN:
+                    nursery.start_soon(self._downgrade, session, peer, inodes)
+
+    async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
+        try:
+            reply = await peer.call(Downgrade(), timeout_ms=RECALL_PATIENCE_MS)
+        except TideError:  # such as a client that does not know the request: they are recalled
+            return
+        if self._connections.peer_of(session) is peer:
+            kept = set(reply.kept)
+            self._promises.downgrade(session, (one for one in inodes if one not in kept))
 
     def _send(self, recall: PendingRecall, now_ns: int) -> None:
         recall.then(lambda _: self._note_duration(now_ns))

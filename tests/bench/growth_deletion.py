@@ -24,6 +24,7 @@ from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
+from tidefs.fs.process.config import Duration
 from tidefs.fs.process.process import COLLECT_AFTER
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Handler, Incoming, Mutation, Peer, connect, no_requests
@@ -83,7 +84,9 @@ def measure(sizes: Sizes) -> list[str]:
 
 def _config(folder: Path) -> MetaserverConfig:
     address = f"unix:{folder}/{SOCKET}"
-    return MetaserverConfig(cluster=CLUSTER, server=1, data=str(folder), listen=[address])
+    return MetaserverConfig(
+        cluster=CLUSTER, server=1, data=str(folder), listen=[address], trash=Duration(0)
+    )
 
 
 async def _fill(folder: Path, sizes: Sizes) -> None:

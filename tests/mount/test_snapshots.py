@@ -139,6 +139,26 @@ def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
     assert os.listdir(team) == ["new"]
 
 
+def test_it_recalls_only_what_is_in_use_and_misses_nothing(make_cluster, snapshot):
+    cluster = make_cluster()
+    here, there = cluster.mount("here"), cluster.mount("there")
+    (there / "work").mkdir()
+    paths = [there / "work" / str(number) for number in range(2_000)]
+    for path in paths:
+        path.write_text("made")
+    with paths[-1].open("wb", buffering=0) as file:
+        os.fsync(file.fileno())
+        file.write(b"open" * MIB)
+        snapshot("create", here, "first")
+    assert json.loads(cluster.call("stats", there, "--json").stdout)["recalls"] < 100
+    paths[-2].write_text("changed")
+    assert (here / "work" / "1998").read_text() == "changed"
+    (here / "work" / "1997").write_text("changed here")
+    assert paths[-3].read_text() == "changed here"
+    kept = here / ".snapshots" / "first" / "work"
+    assert [(kept / name).read_text() for name in ("1998", "1999")] == ["made", "open" * MIB]
+
+
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
     folder = make_cluster().mount() / "work"
     folder.mkdir()

@@ -27,6 +27,7 @@ def shrink() -> None:
     limits.READ_AHEAD_BYTES = 4 * limits.CACHE_BLOCK_BYTES
     limits.CLONE_MIN_BYTES = 16 * KIB
     limits.FETCHED_AHEAD_MIN_BYTES = 32 * KIB
+    limits.DOWNGRADED_MIN = 2
     limits.EXTENT_CHUNKS_MAX = 2
     limits.READDIR_ENTRIES_MAX = 4
     limits.APPEND_MAX_BYTES = 128

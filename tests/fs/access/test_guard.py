@@ -30,7 +30,7 @@ BETWEEN_SERVERS = {
     *(raft.GetClusterVersion, raft.OfferSnapshot, raft.SnapshotPiece),
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
-TO_CLIENTS = {locks.LocksGranted, promises.Recall, raft.MembersAre}
+TO_CLIENTS = {locks.LocksGranted, promises.Recall, promises.Downgrade, raft.MembersAre}
 for _module in pkgutil.iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{_module.name}")
 
