@@ -135,13 +135,13 @@ def compared(before: Tree, after: Tree) -> list[PathChange]:
     found: list[PathChange] = []
     for path, there in after.items():
         if path in before:
-            found.append(PathChange(path, What.CHANGED, there.is_directory))
+            found.append(PathChange(path, What.CHANGED, there.is_directory, inode=there.inode))
         elif there.inode in gone:
             old = gone.pop(there.inode)
             found.append(PathChange(path, What.RENAMED, there.is_directory, old, there.inode))
         else:
-            found.append(PathChange(path, What.MADE, there.is_directory))
-    removed = set(gone.values())
+            found.append(PathChange(path, What.MADE, there.is_directory, inode=there.inode))
+    removed = before.keys() - after.keys() - {one.before for one in found}
     for path in removed:
         if os.path.dirname(path) not in removed:
             found.append(PathChange(path, What.REMOVED, before[path].is_directory))
@@ -150,14 +150,16 @@ def compared(before: Tree, after: Tree) -> list[PathChange]:
 
 async def to_copy(leader_client: RequestSender, until: int, found: list[PathChange]) -> list[bytes]:
     """Every path that a copy from before the changes lacks, or has otherwise: also what is below
-    directories that were renamed."""
+    directories that were renamed, or took the place of others. ``found``: parents first."""
     present, paths = _Past(leader_client, until), set()
+    listed: set[bytes] = set()
     for one in found:
-        if one.what is not What.REMOVED:
-            paths.add(one.path)
-        if one.what is What.RENAMED and one.is_directory:
-            paths.update(await present.below(one.path, one.inode))
-    return sorted(paths)
+        if one.what is What.REMOVED:
+            continue
+        if one.is_directory and one.path not in listed:
+            listed.update(await present.below(one.path, one.inode))
+        paths.add(one.path)
+    return sorted(paths | listed)
 
 
 async def _collect(

@@ -284,14 +284,17 @@ class Service:
 
     def _get_contents(self, request: GetContents, caller: Caller) -> Answer:
         found, pieces = Contents([], []), []
-        known = self._recalls.confirmed(self._session(caller), request.inodes[:CONTENTS_MAX])
-        for attributes in known.attributes:
-            if attributes.kind is Kind.FILE:
-                _, inline = self._state.content(attributes.inode)
-                if inline is not None:
-                    found.attributes.append(attributes)
-                    found.lengths.append(len(inline))
-                    pieces.append(inline)
+        wanted = request.inodes[:CONTENTS_MAX]
+        known = self._recalls.confirmed(self._session(caller), wanted).attributes
+        for inode in (*(one.inode for one in known), *filter(is_in_snapshot, wanted)):
+            try:
+                reply, inline = READS[meta.GetContent](self._state, meta.GetContent(inode, 0))
+            except TideError:  # it is no file, or its snapshot is gone
+                continue
+            if isinstance(reply, meta.Content) and reply.inline:
+                found.attributes.append(reply.attributes)
+                found.lengths.append(len(inline))
+                pieces.append(inline)
         return Answer(found, b"".join(pieces))
 
     # --- sessions ----------------------------------------------------------------------------

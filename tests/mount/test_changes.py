@@ -111,3 +111,21 @@ def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_co
         subprocess.run(["tar", "-C", copy, "-x"], input=archive.stdout, check=True)
         files = {name: facts[-1] for name, facts in look(there).items()}
         assert {name: facts[-1] for name, facts in look(copy).items()} == files
+
+
+def test_directories_that_take_each_others_place_are_copied_whole(make_cluster):
+    cluster = make_cluster()
+    point = cluster.mount()
+    for name in ("current", "next"):
+        (point / name).mkdir()
+        (point / name / "file").write_text(name)
+    (point / "one").touch()
+    (point / "two").hardlink_to(point / "one")
+    cluster.call("snapshot", "create", point, "before")
+    (point / "current").rename(point / "last")
+    (point / "next").rename(point / "current")
+    for name in ("one", "two"):
+        (point / name).unlink()
+    asked = ("changes", point, "--since", "before")
+    assert {"current/file", "last/file"} <= {*cluster.call(*asked, "--files0").stdout.split("\0")}
+    assert "removed  one\nremoved  two\n" in cluster.call(*asked).stdout

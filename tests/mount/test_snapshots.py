@@ -157,6 +157,7 @@ def test_it_recalls_only_what_is_in_use_and_misses_nothing(make_cluster, snapsho
     assert paths[-3].read_text() == "changed here"
     kept = here / ".snapshots" / "first" / "work"
     assert [(kept / name).read_text() for name in ("1998", "1999")] == ["made", "open" * MIB]
+    assert sum(path.read_text() == "made" for path in kept.iterdir()) == 1_999
 
 
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
