@@ -17,13 +17,13 @@ async def test_room_that_is_given_back_soon_after_a_change_is_seen(
     """The last close is told a moment after an unlink, and only then the room is free."""
     async with on(mode) as mount:
         before, after = (Space(1 << 40, free_bytes, 10) for free_bytes in (1 << 30, 2 << 30))
-        mount.meta._space = lambda _: before
+        mount.meta._space = lambda _, was_refused: before
         if asked_before:
             await mount.statfs(1)
         await mount.mknod(1, b"file", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(1, b"file")
         assert await mount.statfs(1) == before
-        mount.meta._space = lambda _: after
+        mount.meta._space = lambda _, was_refused: after
         assert await mount.statfs(1) == after
         await trio.sleep(4)
         ask = partial(mount.known_to_answer, "statfs", 1)
