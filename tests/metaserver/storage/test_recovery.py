@@ -333,7 +333,7 @@ async def test_a_checkpoint_stands_for_the_log_when_changes_are_refused(nursery)
     assert server.driver.store.copy_bytes() < disk.space().free_bytes / 2
     nursery.start_soon(server.upkeep.run)
     await until(lambda: server.driver.oplog.first_index > before)
-    assert disk.space().free_bytes > disk.capacity_bytes / 10
+    await until(lambda: disk.space().free_bytes > disk.capacity_bytes / 10)  # file after file
 
 
 async def test_a_checkpoint_is_made_when_the_log_is_long_enough(nursery):
