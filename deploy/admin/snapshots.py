@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+import trio
+
 from ...client.fuse import mountinfo
 from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import (
@@ -76,21 +78,33 @@ def new_name() -> str:
 
 def create(place: Place, name: str) -> None:
     """Make a snapshot. It has all that programs on any mount were told is done."""
-    if place.is_mounted:
-        opened = os.open(place.path, os.O_DIRECTORY)
-        try:
-            os.fsync(opened)  # so that the servers know the directory
-        finally:
-            os.close(opened)
     request = CreateSnapshot(place.inode, os.fsencode(name), RealRandomness().bytes(16))
+
+    async def work(session: Session) -> None:
+        try:
+            await session.ask(request)
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE or not place.is_mounted:
+                raise
+            await trio.to_thread.run_sync(_sync, place.path)  # the servers do not know it yet
+            await session.ask(request)
+
     try:
-        place.ask(lambda session: session.ask(request))
+        place.ask(work)
     except TideError as error:
         if error.code is Code.EXISTS:
             raise Failure(
                 Exit.WRONG, f"{place.path} has a snapshot {name} already: choose another name"
             ) from None
         raise
+
+
+def _sync(directory: Path) -> None:
+    opened = os.open(directory, os.O_DIRECTORY)
+    try:
+        os.fsync(opened)
+    finally:
+        os.close(opened)
 
 
 def listed(place: Place) -> Snapshots:

@@ -3,7 +3,8 @@
     python tests/bench/snapshot_time.py [--files 100000] [--rounds 5]
 
 Makes a cluster on this machine (one metaserver, three chunkservers, three copies), and a tree of
-small files in it. The times are those of whole commands: a command without work is beside them.
+small files in it. Snapshots are made in turns by the command, and by this process in the same way,
+which leaves out the start of Python.
 Afterwards both sides are changed by random operations, as far as they can be: each file of the last
 snapshot, and each of the directory itself, must have what it should.
 """
@@ -22,6 +23,7 @@ from collections.abc import Callable, Iterator
 from operator import methodcaller
 from pathlib import Path
 
+from tidefs.deploy.admin import snapshots
 from tidefs.tests.bench.table import QUICK, Sizes, expect, library_archive
 from tidefs.tests.campaign.stage import run, stage, tidefs
 
@@ -41,7 +43,7 @@ def main() -> None:
         work = cluster.mount() / "work"
         tree = _grow(work / "tree", options.files)
         archive = library_archive(QUICK if options.files < 10_000 else Sizes())
-        times = _snapshots(work, archive, options.rounds)
+        own, times = zip(*_snapshots(work, archive, options.rounds), strict=True)
         last = f"round-{options.rounds - 1}"
         changed = _change(
             work / "tree", work / ".snapshots" / last / "tree", tree, random.Random(1)
@@ -55,7 +57,9 @@ def main() -> None:
         nothing_s = _seconds("--version")
     sys.stdout.write(
         "| command | median | longest |\n|---|---:|---:|\n"
-        f"| `tidefs snapshot create`, {options.files:,} files, during an untar |"
+        f"| a snapshot of {options.files:,} files, during an untar |"
+        f" {statistics.median(own):.2f} s | {max(own):.2f} s |\n"
+        "| the same by `tidefs snapshot create` |"
         f" {statistics.median(times):.2f} s | {max(times):.2f} s |\n"
         f"| `tidefs changes`, {CHANGES:,} changes | {listing_s:.2f} s | |\n"
         f"| `find -newer` | {walk_s:.2f} s | |\n"
@@ -80,10 +84,19 @@ def _seconds(*arguments: object) -> float:
     return time.perf_counter() - began
 
 
-def _snapshots(work: Path, archive: Path, rounds: int) -> list[float]:
-    """Each one while files are being made."""
+def _create(work: Path, name: str) -> float:
+    began = time.perf_counter()
+    snapshots.create(snapshots.place_of(work), name)
+    return time.perf_counter() - began
+
+
+def _snapshots(work: Path, archive: Path, rounds: int) -> list[tuple[float, float]]:
+    """Each one while files are being made: seconds without the command, and with it."""
     with _unpacking(archive, work):
-        return [_seconds("snapshot", "create", work, f"round-{one}") for one in range(rounds)]
+        return [
+            (_create(work, f"own-{one}"), _seconds("snapshot", "create", work, f"round-{one}"))
+            for one in range(rounds)
+        ]
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.admin import snapshots
 
 pytestmark = pytest.mark.mount
 
@@ -158,6 +159,15 @@ def test_it_recalls_only_what_is_in_use_and_misses_nothing(make_cluster, snapsho
     kept = here / ".snapshots" / "first" / "work"
     assert [(kept / name).read_text() for name in ("1998", "1999")] == ["made", "open" * MIB]
     assert sum(path.read_text() == "made" for path in kept.iterdir()) == 1_999
+
+
+def test_a_directory_that_was_just_made_can_have_one(make_cluster):
+    """Without the command, which would give the mount time to send it."""
+    point = make_cluster().mount()
+    for number in range(50):
+        (point / str(number)).mkdir()
+    snapshots.create(snapshots.place_of(point / "49"), "first")
+    assert os.listdir(point / "49" / ".snapshots") == ["first"]
 
 
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
