@@ -219,6 +219,8 @@ class Merger:
         if inode is None:
             await self._revive(request.inode, request.parent, request.name)
             return
+        # A version that the servers have raised by themselves is known by the unchanged ctime.
+        self._places.before(request.inode, inode)
         home = await self._places.home(request.parent)
 
         async def make(name: bytes) -> Attributes:
@@ -275,10 +277,11 @@ class Merger:
     def _is_loss(self, inode: int, now: Attributes) -> bool:
         """Whether something would be lost with one more name: bytes that others have written, or
         all of a file that has another name here, which others have removed."""
+        is_changed = now.kind is not Kind.DIRECTORY and self._is_changed(inode, now)  # see _link
         if now.kind is Kind.DIRECTORY or now.links > 1:
             return False
         known = self._tree.inode(inode)
-        return self._is_changed(inode, now) or (known is not None and known.links > 0)
+        return is_changed or (known is not None and known.links > 0)
 
     def _is_changed(self, inode: int, now: Attributes) -> bool:
         return self._places.before(inode, now).data_version != now.data_version
@@ -558,6 +561,7 @@ class Merger:
         if now is None:
             self._note_no_attributes(request.inode)
             return
+        self._places.before(request.inode, now)  # see _link
         base = self._log.base(request.inode)
         known = {} if base is None else dict(base.xattrs)
         ours = request.value if isinstance(request, SetXattr) else None

@@ -11,6 +11,7 @@ ONCE_WRONG = {
     120: "a small file read as zeros after the servers were back",
     265: "a new file of others was replaced, because a change before that was refused",
     268: "what was appended was there twice, because an answer was lost",
+    600968: "after a link, a version that the servers had raised was taken for the work of others",
 }
 """Seeds that have found something."""
 
