@@ -4,7 +4,7 @@ Both are decided here, so that one tool can read the log, the wire and the disk.
 shapes and types; msgpack reads and writes the bytes.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 import msgpack
@@ -58,9 +58,8 @@ def decode(kind: type[M], data: Buffer) -> M:
     return convert(kind, unpack(data))
 
 
-def checksum(data: Buffer, seed: int = 0) -> int:
-    """xxh3-64 of one buffer, as an unsigned integer."""
-    return xxhash.xxh3_64_intdigest(data, seed)
+checksum: Callable[..., int] = xxhash.xxh3_64_intdigest
+"""(buffer, seed=0) to the xxh3-64 of the buffer, as an unsigned integer."""
 
 
 def checksum_of(buffers: Iterable[Buffer], seed: int = 0) -> int:

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import trio
 
+from ...fs.ports import reactor
 from .device import Device, UnmountedError
 from .dispatch import Dispatcher
 from .operations import Operations
@@ -36,12 +37,9 @@ class Loop:
 
     async def run(self) -> None:
         """Until it is cancelled; UnmountedError."""
-        descriptor = self._device.descriptor
         while True:
-            if self._answer_batch():
-                await trio.lowlevel.checkpoint()
-            else:
-                await trio.lowlevel.wait_readable(descriptor)
+            self._answer_batch()
+            await reactor.wait_readable(self._device.descriptor, self._answer_batch)
 
     def _continue(self) -> None:
         """A request was answered outside of the loop, and its caller sends the next one before this
@@ -51,7 +49,7 @@ class Loop:
                 self._answer_batch()
 
     def _answer_batch(self) -> bool:
-        """Answer what is there; whether there may be more."""
+        """Answer what is there, or a batch of it. True: the loop goes on."""
         receive, handle = self._device.receive, self.dispatcher.handle
         buffer = self._take()
         into = [buffer]
@@ -62,10 +60,10 @@ class Loop:
                 length = receive(into)
                 if not length:
                     if left == BATCH_REQUESTS or self.dispatcher.is_waiting:
-                        return False  # the next request follows a reply that is not there yet
+                        return True  # the next request follows a reply that is not there yet
                     length = self._busy_poll.poll(lambda: receive(into))
                     if not length:
-                        return False
+                        return True
                 left -= 1 + length // BATCH_BYTES_PER_REQUEST
                 if handle(buffer, length):
                     buffer = into[0] = self._take()

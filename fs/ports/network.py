@@ -40,7 +40,13 @@ class Stream(Protocol):
         """
         ...
 
-    async def wait_readable(self) -> None: ...
+    async def wait_readable(self, read: Callable[[], bool] | None = None) -> None:
+        """Return when something may have arrived.
+
+        In place of returning, a stream may call ``read`` in a round (`rounds.py`) and go on
+        waiting, for as long as that returns True. This saves waking the task.
+        """
+        ...
 
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
         """Send; returns how many bytes were accepted, maybe 0. TideError(DISCONNECTED) as above."""

@@ -15,6 +15,7 @@ from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
 from ..log import Once
+from . import reactor
 from .network import Speaker
 
 BUFFERS_MAX = 1024
@@ -104,9 +105,12 @@ class RealStream:
         except OSError as error:
             raise self._broken(error) from None
 
-    async def wait_readable(self) -> None:
+    async def wait_readable(self, read: Callable[[], bool] | None = None) -> None:
         try:
-            await trio.lowlevel.wait_readable(self._socket)
+            if read is None:
+                await trio.lowlevel.wait_readable(self._socket)
+            else:
+                await reactor.wait_readable(self._socket.fileno(), read)
         except (trio.ClosedResourceError, OSError, ValueError):
             raise self._closed() from None
 
@@ -118,7 +122,7 @@ class RealStream:
 
     def close(self) -> None:
         if self._socket.fileno() >= 0:
-            trio.lowlevel.notify_closing(self._socket)
+            reactor.notify_closing(self._socket.fileno())
             self._socket.close()
 
     def _broken(self, error: OSError) -> TideError:

@@ -14,7 +14,7 @@ the rest of it is received there.
 """
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -31,6 +31,7 @@ from ..limits import (
 MAGIC = b"TIDE"
 PREFIX = struct.Struct("!4sIIQ")
 EMPTY = memoryview(b"")
+assert min(FRAME_HEADER_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES) >= RECEIVE_BUFFER_BYTES
 
 
 class Frame(msgspec.Struct, eq=False):
@@ -47,7 +48,8 @@ def encode(header: object, payload: Sequence[Buffer] = ()) -> list[Buffer]:
     if not payload and header_bytes <= FRAME_HEADER_MAX_BYTES:
         return [PREFIX.pack(MAGIC, header_bytes, 0, checksum(packed, header_bytes << 32)) + packed]
     payload_bytes = sum(map(len, payload))
-    _check_lengths(Code.TOO_LARGE, header_bytes, payload_bytes)
+    if header_bytes > FRAME_HEADER_MAX_BYTES or payload_bytes > FRAME_PAYLOAD_MAX_BYTES:
+        _check_lengths(Code.TOO_LARGE, header_bytes, payload_bytes)
     digest = checksum_of((packed, *payload), header_bytes << 32 | payload_bytes)
     return [PREFIX.pack(MAGIC, header_bytes, payload_bytes, digest) + packed, *payload]
 
@@ -96,8 +98,22 @@ class FrameReader:
             _free_pools.append(self._pool)
             self._pool = None
 
-    def received(self, count: int) -> Iterator[Frame]:
+    def received(self, count: int) -> Iterable[Frame]:
         """The frames that are complete with the next ``count`` bytes in ``buffer()``."""
+        pool = self._pool
+        if pool is not None and not self._rest and count >= PREFIX.size:
+            magic, header_bytes, payload_bytes, digest = PREFIX.unpack_from(pool)
+            if PREFIX.size + header_bytes + payload_bytes == count and magic == MAGIC:
+                # The usual case: one whole frame. What fits the pool is within the limits.
+                self._pool = None
+                try:
+                    body = pool[PREFIX.size : count]
+                    return (_open_frame((header_bytes, payload_bytes, digest), body, None),)
+                finally:
+                    _free_pools.append(pool)
+        return self._frames(count)
+
+    def _frames(self, count: int) -> Iterator[Frame]:
         if self._body is not None:
             self._body_filled += count
             if self._body_filled == len(self._body):

@@ -1,10 +1,11 @@
 """RPC connections as trio tasks, around the protocol in ``connection``.
 
-One task reads. It processes what has arrived, passes requests to the handler and replies to their
-callers, and then sends everything that resulted with one system call. A second task sends what was
-requested outside of such a pass, many small frames together, and what the network did not accept at
-once. A third one waits for the next deadline. A request needs no task of its own unless its handler
-returns an awaitable.
+A read pass processes what has arrived, passes requests to the handler and replies to their callers,
+and then sends everything that resulted with one system call. It is part of a round
+(`fs/ports/rounds.py`), at whose end other connections send what it has given them. One task waits
+for something to read. A second one sends what was requested outside of rounds, many small frames
+together, and what the network did not accept at once. A third one waits for the next deadline. A
+request needs no task of its own unless its handler returns an awaitable.
 """
 
 import logging
@@ -22,6 +23,7 @@ from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
 from ..ports.network import STRANGER, Listener, Speaker, Stream
+from ..ports.rounds import at_end_of_round, run_round
 from .connection import MS, Asked, BadNoticeError, Call, Connection, Mutation, RefusedError, State
 from .frames import EMPTY, FrameReader
 from .handshake import Identity
@@ -52,6 +54,7 @@ class Peer:
         once: Once | None = None,
     ) -> None:
         """``once`` logs problems with the other sides of several connections, each kind once."""
+        self.closed = False
         self._clock = clock
         self._stream = stream
         self._connection = connection
@@ -88,10 +91,6 @@ class Peer:
     def speaker(self) -> Speaker | None:
         """Who the other side has proved to be: see ``Stream``."""
         return self._stream.speaker
-
-    @property
-    def closed(self) -> bool:
-        return self._connection.state is State.CLOSED
 
     @property
     def oldest_call(self) -> int:
@@ -251,8 +250,14 @@ class Peer:
         elif alone:
             # nothing else is in progress: to wait for more frames would only cost time
             self._send()
-        else:
+        elif not at_end_of_round(self._send_unless_blocked):
             self._send_bell.ring()
+
+    def _send_unless_blocked(self) -> None:
+        if self._blocked:
+            self._limit_backlog()
+        else:
+            self._send()
 
     def _send(self) -> None:
         """Pass to the network what it accepts; the sending task does the rest."""
@@ -313,20 +318,21 @@ class Peer:
 
     async def _keep_reading(self) -> None:
         while not self.closed:
-            self._read()
+            run_round(self._read)
             if not self.closed:
                 try:
-                    await self._stream.wait_readable()
+                    await self._stream.wait_readable(self._read)
                 except TideError as error:
                     self.close(error.detail)
 
-    def _read(self) -> None:
-        """One pass: process what has arrived, then send what resulted. Never raises."""
+    def _read(self) -> bool:
+        """One pass: process what has arrived, then send what resulted. Returns whether the
+        connection is still open, and never raises."""
         self._in_pass = True
         try:
-            for _ in range(READS_PER_PASS):
-                if not self._receive():
-                    break
+            left = READS_PER_PASS
+            while left and self._receive():
+                left -= 1
         except TideError as error:
             if error.code is Code.DISCONNECTED:
                 self.close(error.detail)
@@ -337,10 +343,9 @@ class Peer:
             self.close("an internal error, see the log")
         finally:
             self._in_pass = False
-        if self._blocked:
-            self._limit_backlog()
-        else:
-            self._send()
+        if self._connection.out:
+            self._send_unless_blocked()
+        return not self.closed
 
     def _receive(self) -> bool:
         """Receive once; returns whether there may be more."""
@@ -366,7 +371,7 @@ class Peer:
                 self._in_use = True
             if asked is not None:
                 self._serve(asked)
-            if connection.state is State.CLOSED:
+            if self.closed:
                 return False
         if self._reader.is_in_large_frame and self.speaker is STRANGER:
             # Its memory would be his for the price of a prefix.
@@ -443,6 +448,7 @@ class Peer:
         self._reason = reason
         self._send()
         self._stream.close()
+        self.closed = True
         self._connection.close(reason)
 
     async def wait_closed(self) -> None:

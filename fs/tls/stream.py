@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -99,11 +99,13 @@ class TlsStream:
         self._answer()
         return 0 if has_ended and not count else count or None
 
-    async def wait_readable(self) -> None:
+    async def wait_readable(self, read: Callable[[], bool] | None = None) -> None:
         if self._has_more:  # in memory, or the end; nothing more may arrive
             await trio.lowlevel.checkpoint()
-        else:
+        elif read is None:
             await self._inner.wait_readable()
+        else:
+            await self._inner.wait_readable(lambda: read() and not self._has_more)
 
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
         if not self._flush():

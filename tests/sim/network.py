@@ -304,7 +304,7 @@ class SimulatedStream:
         self.peer.landed(taken)
         return taken
 
-    async def wait_readable(self) -> None:
+    async def wait_readable(self, _read: object = None) -> None:
         await trio.lowlevel.checkpoint()
         while not (self._inbox or self._ended):
             if self._broken is not None:

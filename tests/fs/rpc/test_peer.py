@@ -505,7 +505,7 @@ class Broken:
     def send_nowait(self, buffers):
         raise TideError(Code.DISCONNECTED, "Broken pipe")
 
-    async def wait_readable(self):
+    async def wait_readable(self, _read=None):
         await self._closed.wait()
         raise TideError(Code.DISCONNECTED, "closed by this side")
 

@@ -1,0 +1,162 @@
+"""Calls a function when a descriptor is readable, without a turn of trio's scheduler.
+
+To wake a task costs about as much as to answer a small request: trio arms the descriptor anew with
+epoll_ctl(2), and runs some 700 bytecodes. Most requests and replies need no task. So they are
+served where trio waits for I/O (the Reactor pattern), and the waiting goes on there until trio has
+something to do: a task can run, a deadline is due, or a descriptor of its own is ready. Threads and
+signals wake trio through such a descriptor.
+
+The functions run outside of any task. They may start and wake tasks, and cancel scopes; they must
+not use what asks for the current task, such as ``trio.Lock.acquire_nowait``.
+
+This is the only file that knows private names of trio: the reactor takes the place of trio's epoll
+object (``EpollIOManager.get_events`` in trio/_core/_io_epoll.py), and waits for that like for any
+other descriptor (epoll(7), question 3). If the names are gone, each descriptor is waited for by its
+task, which is slower and right; `tests/fs/ports/test_reactor.py` fails then.
+"""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import trio
+
+from .rounds import run_round
+
+EVENTS_MAX = 64
+"""So many descriptors are served in one round. epoll_wait(2) gives the others their turn next."""
+
+Events = list[tuple[int, int]]
+
+
+class _Watch(NamedTuple):
+    """A task that waits, and the function that is called meanwhile."""
+
+    task: trio.lowlevel.Task
+    ready: Callable[[], bool]
+    errors: list[Exception]
+    """What the task raises, if there is one."""
+
+
+class _Reactor:
+    """That of one run of trio. AttributeError: this release of trio has other private names."""
+
+    def __init__(self) -> None:
+        runner: Any = trio._core._run.GLOBAL_RUN_CONTEXT.runner
+        self._runnable = runner.runq
+        self._next_deadline = runner.deadlines.next_deadline
+        self._seconds_until = runner.clock.deadline_to_sleep_time
+        self._trios: select.epoll = runner.io_manager._epoll
+        self._trios_number = self._trios.fileno()
+        self._trios_is_ready = False
+        self._watches: dict[int, _Watch] = {}
+        self._epoll = select.epoll()
+        self._epoll.register(self._trios_number, select.EPOLLIN)
+        runner.io_manager._epoll = self
+
+    # --- as trio's epoll object
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._trios, name)
+
+    def close(self) -> None:
+        self._epoll.close()
+        self._trios.close()
+
+    def poll(self, timeout_s: float, count_max: int) -> Events:
+        """The events of trio's own descriptors."""
+        while events := self._epoll.poll(timeout_s, EVENTS_MAX):
+            run_round(self._dispatch, events)
+            if self._trios_is_ready:
+                self._trios_is_ready = False
+                return self._trios.poll(0, count_max)
+            if self._runnable:
+                break
+            left_s = self._seconds_until(self._next_deadline())
+            if left_s <= 0:
+                break
+            timeout_s = min(timeout_s, left_s)
+        return []
+
+    def _dispatch(self, events: Events) -> None:
+        for descriptor, _ in events:
+            watch = self._watches.get(descriptor)
+            if watch is None:  # it may have been closed in this round
+                self._trios_is_ready |= descriptor == self._trios_number
+                continue
+            try:
+                if not watch.ready():
+                    self._end(descriptor, watch)
+            except Exception as error:
+                self._end(descriptor, watch, error)
+
+    # --- for tasks
+
+    async def watch(self, descriptor: int, ready: Callable[[], bool]) -> None:
+        self._epoll.register(descriptor, select.EPOLLIN)
+        errors: list[Exception] = []
+        self._watches[descriptor] = _Watch(trio.lowlevel.current_task(), ready, errors)
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            self._forget(descriptor)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        await trio.lowlevel.wait_task_rescheduled(abort)
+        if errors:
+            raise errors.pop()
+
+    def closing(self, descriptor: int) -> None:
+        watch = self._watches.get(descriptor)
+        if watch is not None:
+            self._end(descriptor, watch, trio.ClosedResourceError())
+
+    def _end(self, descriptor: int, watch: _Watch, *errors: Exception) -> None:
+        """Wake the task, unless that was done: its function may have cancelled it."""
+        if self._watches.get(descriptor) is watch:
+            self._forget(descriptor)
+            trio.lowlevel.reschedule(watch.task)
+        watch.errors.extend(errors)
+
+    def _forget(self, descriptor: int) -> None:
+        del self._watches[descriptor]
+        self._epoll.unregister(descriptor)
+
+
+_reactor: trio.lowlevel.RunVar[_Reactor | None] = trio.lowlevel.RunVar("reactor")
+
+
+def _installed() -> _Reactor | None:
+    try:
+        return _reactor.get()
+    except LookupError:
+        pass
+    try:
+        reactor = _Reactor()
+    except AttributeError:
+        reactor = None
+    _reactor.set(reactor)
+    return reactor
+
+
+async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
+    """Call ``ready`` in a round (`rounds.py`) whenever the descriptor is readable, until it returns
+    False or raises. It may find nothing to read.
+
+    This may also return, as trio's function of this name does, in place of a call.
+    ClosedResourceError after ``notify_closing``.
+    """
+    reactor = _installed()
+    if reactor is None:
+        await trio.lowlevel.wait_readable(descriptor)
+    else:
+        await reactor.watch(descriptor, ready)
+
+
+def notify_closing(descriptor: int) -> None:
+    """The descriptor is about to be closed: end all waiting for it, here and in trio."""
+    reactor = _reactor.get(None)
+    if reactor is not None:
+        reactor.closing(descriptor)
+    trio.lowlevel.notify_closing(descriptor)
