@@ -61,6 +61,14 @@ class PeerPool:
         timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> None:
         """Send a request behind all earlier ones. ``done`` gets the reply or the TideError."""
+        pooled = self._peers.get(place.server)
+        if pooled is None:
+            pooled = self._peers[place.server] = _PooledPeer()
+        if pooled.peer is not None and not pooled.peer.closed:
+            pooled.peer.post(
+                request, payload=payload, mutation=mutation, timeout_ms=timeout_ms, done=done
+            )
+            return
 
         def send(peer: Peer | TideError) -> None:
             if isinstance(peer, TideError):
@@ -70,10 +78,7 @@ class PeerPool:
                     request, payload=payload, mutation=mutation, timeout_ms=timeout_ms, done=done
                 )
 
-        pooled = self._peers.setdefault(place.server, _PooledPeer())
-        if pooled.peer is not None and not pooled.peer.closed:
-            send(pooled.peer)
-        elif pooled.waiting is not None:
+        if pooled.waiting is not None:
             pooled.waiting.append(send)
         else:
             pooled.waiting = [send]

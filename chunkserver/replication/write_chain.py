@@ -20,6 +20,7 @@ from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, KIB
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import WriteChunk, Written
 from ...fs.messages.places import ServerPlace
+from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..storage.store import Store, stale_version
 from .peers import PeerPool
@@ -36,13 +37,18 @@ Extent: TypeAlias = tuple[int, memoryview]
 class _Write:
     """One write in progress: what is left to do, who waits for the reply, and how it ended."""
 
-    def __init__(self, request: WriteChunk, data: memoryview, serial: int) -> None:
+    __slots__ = (
+        *("data", "failed", "failure", "left", "needed", "parts", "reason", "request", "serial"),
+        *("under_way", "waiting"),
+    )
+
+    def __init__(self, incoming: Incoming, request: WriteChunk, serial: int) -> None:
         self.request = request
-        self.data = data
-        self.left = extents(request, data)  # not yet written on this server
+        self.data = incoming.payload
+        self.left = extents(request, self.data)  # not yet written on this server
         self.serial = serial
         self.needed = 0  # the journal record that must be synced before the write is acknowledged
-        self.waiting: list[Incoming] = []
+        self.waiting = [incoming]
         self.parts = 1
         self.under_way = 0  # how many servers have been sent the write and have not answered
         self.failed: list[int] = []  # the servers of the chain that failed
@@ -55,7 +61,7 @@ class _Write:
         if not self.parts:
             if self.failed and self.failure is not None:
                 self.failed_at([server], str(self.failure))
-            self.data = memoryview(b"")
+            self.data = EMPTY
             self.left.clear()
             waiting, self.waiting = self.waiting, []
             for incoming in waiting:
@@ -122,11 +128,11 @@ class WriteChain:
             return None
         _check_extents(request, len(incoming.payload))
         serial = self._admit(request, len(incoming.payload))
-        write = _Write(request, incoming.payload, serial)
-        write.answer(incoming)
+        write = _Write(incoming, request, serial)
         if key is not None:
             self._replies.put(key, write)
-        self._forward(write, incoming)
+        if request.chain:
+            self._forward(write, incoming)
         return self._write_here(write)
 
     # --- admission -----------------------------------------------------------------------------
@@ -168,8 +174,6 @@ class WriteChain:
 
     def _forward(self, write: _Write, incoming: Incoming) -> None:
         request = write.request
-        if not request.chain:
-            return
         chains = [request.chain]
         if request.serial == 0:  # this is the primary
             small = request.sync and len(write.data) <= DIRECT_MAX_BYTES
@@ -304,6 +308,8 @@ class WriteChain:
 
 def extents(request: WriteChunk, payload: memoryview) -> deque[Extent]:
     """The extents of a write: which bytes of the payload belong where."""
+    if not request.also:
+        return deque([(request.offset, payload)])
     first = len(payload) - sum(length for _, length in request.also)
     found, at = deque([(request.offset, payload[:first])]), first
     for offset, length in request.also:
@@ -314,6 +320,8 @@ def extents(request: WriteChunk, payload: memoryview) -> deque[Extent]:
 
 def _check_extents(request: WriteChunk, total: int) -> None:
     """INVALID when an extent is outside the chunk, or when they do not match the payload."""
+    if not request.also and 0 <= request.offset <= CHUNK_BYTES - total:
+        return  # the frame has limited its length
     first = total - sum(length for _, length in request.also)
     for offset, length in ((request.offset, first), *request.also):
         if not 0 <= length <= FRAME_PAYLOAD_MAX_BYTES or not 0 <= offset <= CHUNK_BYTES - length:

@@ -12,7 +12,9 @@ version. A write at an older version is refused anyway; there the token only tel
 """
 
 from collections import OrderedDict
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
+
+import msgspec
 
 from ...fs.errors import Code, TideError
 
@@ -22,7 +24,7 @@ CHUNKS_MAX = 1 << 17
 ANSWERS_MAX = 1 << 14
 
 
-class _ChunkOrder(NamedTuple):
+class _ChunkOrder(msgspec.Struct, gc=False):
     version: int
     next_serial: int
     fence: int = 0
@@ -65,7 +67,7 @@ class WriteOrder:
 
         ``serial`` 0 is always accepted: this server is the primary, and assigns the number.
         """
-        expected = self._next(handle, version)
+        expected = self._known(handle, version).next_serial
         if serial not in (0, expected):
             raise TideError(
                 Code.OUT_OF_ORDER,
@@ -77,6 +79,8 @@ class WriteOrder:
 
         The error detail ends with the highest token.
         """
+        if not fence:
+            return
         order = self._chunks.get(handle, _NONE)
         seen = order.fence if version <= order.version else 0
         if version < order.version:
@@ -89,12 +93,12 @@ class WriteOrder:
 
     def take(self, handle: int, version: int, fence: int = 0) -> int:
         """Count one write and return its serial number."""
-        serial = self._next(handle, version)
-        order = self._chunks[handle]
-        self._chunks[handle] = order._replace(next_serial=serial + 1, fence=max(order.fence, fence))
-        return serial
+        order = self._known(handle, version)
+        order.next_serial += 1
+        order.fence = max(order.fence, fence)
+        return order.next_serial - 1
 
-    def _next(self, handle: int, version: int) -> int:
+    def _known(self, handle: int, version: int) -> _ChunkOrder:
         order = self._chunks.get(handle)
         if order is None or order.version != version:
             raise TideError(
@@ -103,7 +107,7 @@ class WriteOrder:
                 " writes came before; it waits for a new grant",
             )
         self._chunks.move_to_end(handle)
-        return order.next_serial
+        return order
 
 
 class ReplyCache(Generic[T]):

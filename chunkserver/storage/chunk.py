@@ -8,8 +8,8 @@ Each 64 KiB block is in one of these states:
 - *syncing*: a sync of the file is in progress that covers the block. New writes go to the journal,
   because the sync may catch only a part of them.
 - *synced*: durable. New writes go to the journal. Until the journal is synced they are kept in
-  memory and laid over the bytes of the file at each read (the *overlay*); then they are written in
-  place.
+  memory and laid over the bytes of the file at each read (the *overlay*); soon after that they are
+  written in place.
 
 The file of a *clean* chunk is not changed before the journal says so on stable storage: the first
 writes go to the journal. Hence after a crash of the machine, only chunks that have journal records,
@@ -19,6 +19,7 @@ or whose header is not clean, can hold bytes without a valid checksum.
 from array import array
 from typing import NamedTuple
 
+import msgspec
 import trio
 
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
@@ -26,7 +27,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import File
-from .chunk_format import DATA_START, Header, Span, chunk_path, spans
+from .chunk_format import DATA_START, Header, chunk_path, spans
 
 PARTIAL_BLOCKS_MAX = 2
 """A write covers at most two blocks partly."""
@@ -44,7 +45,7 @@ class DamagedError(TideError):
         self.offset = offset
 
 
-class Patch(NamedTuple):
+class Patch(msgspec.Struct, gc=False):
     """Bytes from journal record ``sequence`` that belong at ``start`` in a block."""
 
     sequence: int
@@ -285,7 +286,7 @@ class Chunk:
         for span in touched:
             part = data[at : at + span.stop - span.start]
             at += len(part)
-            found = block_sum(part) if span.whole else self._patched(file, span, part)
+            found = block_sum(part) if span.whole else self.patched(file, *span[:2], part)
             if found is None:
                 return None
             sums.append(found)
@@ -308,19 +309,40 @@ class Chunk:
         in_place = [(a, b) for a, b in ((offset, start), (stop, end)) if a < b]
         return WritePlan(offset, data, first, sums, (start, stop), recorded, in_place)
 
-    def _patched(self, file: File, span: Span, data: memoryview) -> int | None:
-        """The checksum of a block with ``data`` in it; None when its content is not in memory."""
-        content = self._content(file, span.block)
+    def is_synced(self, block: int) -> bool:
+        """Whether a block is in that state. A write to a part of it needs no plan: ``patched``,
+        one record, and ``patch_done``."""
+        return (
+            block < len(self.sums)
+            and self.sums[block] != 0
+            and block not in self.unsynced
+            and block not in self.syncing
+        )
+
+    def patched(self, file: File, block: int, start: int, data: memoryview) -> int | None:
+        """The checksum of a block with ``data`` in it; None when its content is not in memory.
+        DamagedError."""
+        content = self._partial_blocks.get(block)
         if content is None:
-            return None
-        content[span.start : span.stop] = data
-        self._keep_partial(span.block, content)
+            content = self._content(file, block)
+            if content is None:
+                return None
+            self._keep_partial(block, content)
+        content[start : start + len(data)] = data
         return block_sum(content)
 
+    def patch_done(self, block: int, patch: Patch, found: int, now_ns: int) -> None:
+        """The journal has bytes for a part of a synced block, whose checksum is ``found`` then."""
+        self.record_appended(patch.sequence)
+        if self.dirty_mark is None:
+            self.dirty_mark = patch.sequence
+        self._add_patch(block, patch)
+        self.sums[block] = found
+        self.length = max(self.length, block * BLOCK_BYTES + patch.start + len(patch.data))
+        self.generation += 1
+        self.written_ns = now_ns
+
     def _content(self, file: File, block: int) -> bytearray | None:
-        held = self._partial_blocks.get(block)
-        if held is not None:
-            return held
         if not self.sum_at(block):
             return bytearray(BLOCK_BYTES)
         found = self.read_nowait(file, block * BLOCK_BYTES, BLOCK_BYTES)
@@ -384,27 +406,28 @@ class Chunk:
         for span in spans(offset, len(data)):
             part = data[at : at + span.stop - span.start]
             at += len(part)
-            patch = Patch(sequence, span.start, part)
-            self.overlay_bytes += len(part)
+            self._add_patch(span.block, Patch(sequence, span.start, part))
             if span.whole:
-                self.overlay_bytes -= sum(
-                    len(replaced.data) for replaced in self.overlay.get(span.block, ())
-                )
-                self.overlay[span.block] = [patch]
                 self.unsynced.pop(span.block, None)
-            else:
-                self.overlay.setdefault(span.block, []).append(patch)
+
+    def _add_patch(self, block: int, patch: Patch) -> None:
+        """The last patches of the block are dropped if this one covers them."""
+        patches = self.overlay.setdefault(block, [])
+        start, length = patch.start, len(patch.data)
+        while patches and 0 <= patches[-1].start - start <= length - len(patches[-1].data):
+            self.overlay_bytes -= len(patches.pop().data)
+        patches.append(patch)
+        self.overlay_bytes += length
 
     def apply_overlay(self, file: File, synced: int) -> None:
         """Write to the file what the journal has on stable storage."""
         for block, patches in list(self.overlay.items()):
-            while patches and patches[0].sequence <= synced:
-                patch = patches[0]
-                at = block * BLOCK_BYTES + patch.start
-                file.write(DATA_START + at, [patch.data])
-                self.file_length = max(self.file_length, at + len(patch.data))
-                del patches[0]
-                self.overlay_bytes -= len(patch.data)
+            while run := _first_run(patches, synced):
+                at, length = block * BLOCK_BYTES + patches[0].start, sum(map(len, run))
+                file.write(DATA_START + at, run)
+                self.file_length = max(self.file_length, at + length)
+                del patches[: len(run)]
+                self.overlay_bytes -= length
                 self.generation += 1
             if not patches:
                 del self.overlay[block]
@@ -422,6 +445,19 @@ class Chunk:
         self.truncate_pending = True
         self.generation += 1
         self.forget_partial_blocks()
+
+
+def _first_run(patches: list[Patch], synced: int) -> list[memoryview]:
+    """The bytes of the first patches, as far as they are synced and each begins where the one
+    before it ends: one call writes them."""
+    run: list[memoryview] = []
+    end = 0
+    for patch in patches:
+        if patch.sequence > synced or (run and patch.start != end):
+            break
+        run.append(patch.data)
+        end = patch.start + len(patch.data)
+    return run
 
 
 def _padded(content: Buffer, size: int = BLOCK_BYTES) -> bytearray:

@@ -29,6 +29,9 @@ from .uncancelled import Jobs
 log = logging.getLogger(__name__)
 
 FLUSH_S = 5.0
+APPLY_AFTER_S = 0.1
+"""Bytes wait so long in the overlay. Many are written at less cost each, and a page that is synced
+again and again, as in the log of a database, is written once."""
 JOURNAL_SYNC_MAX_BYTES = BLOCK_BYTES
 JOURNAL_TARGET_BYTES = 128 * MIB
 JOURNAL_MAX_BYTES = 256 * MIB
@@ -63,6 +66,7 @@ class Checkpointer:
         self._table = table
         self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
+        self._overlay_begun = trio.Event()
         self._wake = trio.Event()
         self._progress = trio.Event()
         self._warned: set[int] = set()
@@ -72,6 +76,7 @@ class Checkpointer:
     def overlay_grew(self, chunk: Chunk, count: int) -> None:
         """``count`` more bytes of a chunk wait until the journal is synced."""
         self._with_overlay[chunk.handle] = chunk
+        self._overlay_begun.set()
         self.overlay_bytes += count
         if self.overlay_bytes > OVERLAY_TARGET_BYTES:
             self.journal.request_sync()
@@ -94,6 +99,13 @@ class Checkpointer:
             self._wake.set()
             self.journal.request_sync()
             await self._progress.wait()
+
+    async def _apply_in_time(self) -> None:
+        while True:
+            await self._overlay_begun.wait()
+            await trio.sleep(APPLY_AFTER_S)
+            self._overlay_begun = trio.Event()
+            await self.apply_synced()
 
     async def apply_synced(self) -> None:
         """Write to the chunk files what the journal has on stable storage."""
@@ -261,6 +273,11 @@ class Checkpointer:
 
     async def run(self) -> None:
         """Flush chunks that are not in use, and keep the journal short, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._apply_in_time)
+            nursery.start_soon(self._flush_in_time)
+
+    async def _flush_in_time(self) -> None:
         while True:
             with trio.move_on_after(FLUSH_S):
                 await self._wake.wait()

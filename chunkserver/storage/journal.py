@@ -1,9 +1,10 @@
 """The journal on disk: a write-ahead log with group commit.
 
-``append`` writes a record to the page cache, where it survives the end of the process. One task
-syncs the journal; everybody who waits meanwhile shares the next sync. A write that is to be
-acknowledged after it waits without a task (``when_synced``). Segments whose records are not needed
-any more are removed.
+``append`` writes a record to the page cache, where it survives the end of the process. A write that
+is to be acknowledged after a sync waits without a task (``when_synced``). On a fast disk all such
+writes of a round (`fs/ports/rounds.py`) share one sync at its end. Otherwise one task syncs, and
+everybody who waits meanwhile shares the next sync. Segments whose records are not needed any more
+are removed.
 """
 
 import contextlib
@@ -15,6 +16,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.disk_zeros import ZerosAhead
+from ...fs.ports.rounds import at_end_of_round
 from .journal_format import (
     JOURNAL,
     SEGMENT_START,
@@ -24,7 +26,6 @@ from .journal_format import (
     owner_of,
     pack_record,
     pack_segment_head,
-    record_bytes,
     segment_path,
 )
 from .journal_replay import JournalContents, Segment, read_journal
@@ -49,13 +50,15 @@ class Journal:
     """The journal of one chunkserver.
 
     ``last`` is the number of the newest record, ``synced`` that of the newest on stable storage.
-    ``on_synced`` is awaited after each sync. After a failed sync nobody knows what is on stable
-    storage: from then on every call raises the error.
+    ``size_bytes`` is the size of all segments. ``on_synced`` is awaited after each sync by the
+    task. After a failed sync nobody knows what is on stable storage: from then on every call raises
+    the error.
     """
 
     def __init__(self, disk: Disk, server: int, segment_bytes: int) -> None:
         self.last = 0
         self.synced = 0
+        self.size_bytes = 0
         self.on_synced: Callable[[], Awaitable[None]] | None = None
         self._disk = disk
         self._owner = owner_of(server)
@@ -65,7 +68,8 @@ class Journal:
         self._unsynced: list[_OpenSegment] = []
         self._folder_unsynced = False
         self._sync_requested = trio.Event()
-        self._sync_done = trio.Event()
+        self._sync_done = trio.lowlevel.ParkingLot()
+        self._is_syncing = False
         self._waiting: list[tuple[int, Done]] = []
         self._failure: TideError | None = None
 
@@ -92,6 +96,7 @@ class Journal:
             end = history.end if segment.first == history.last else len(segment.data)
             self._segments.append(_OpenSegment(segment.first, file, end))
         self.last = history.next_sequence - 1
+        self.size_bytes = sum(segment.end for segment in self._segments)
         self._rewrite_unsynced(history, kept)
         await self._sync_recovered()
         return history
@@ -124,26 +129,23 @@ class Journal:
     # --- appending -----------------------------------------------------------------------------
 
     @property
-    def size_bytes(self) -> int:
-        """The size of all segments."""
-        return sum(segment.end for segment in self._segments)
-
-    @property
     def next_sequence(self) -> int:
         """The number of the next record."""
         return self.last + 1
 
     def append(self, kind: Kind, handle: int, body: Sequence[Buffer]) -> int:
         """Append a record and return its number. After NO_SPACE the journal is unchanged."""
-        self._check_usable()
-        needed = record_bytes(sum(map(len, body)))
+        if self._failure is not None:
+            raise self._failure
+        record = pack_record(kind, handle, self.last + 1, self.synced, self._owner, body)
+        needed = sum(map(len, record))
         segment = self._segments[-1]
-        if segment.end > SEGMENT_START and segment.end + needed > self._segment_bytes:
+        if segment.end + needed > self._segment_bytes and segment.end > SEGMENT_START:
             segment = self._open_segment()
-        record = pack_record(kind, handle, self.next_sequence, self.synced, self._owner, body)
         segment.zeros.appending(segment.end, needed, self._segment_bytes)
         segment.file.write(segment.end, record)
         segment.end += needed
+        self.size_bytes += needed
         self.last += 1
         if not self._unsynced or self._unsynced[-1] is not segment:
             self._unsynced.append(segment)
@@ -162,6 +164,7 @@ class Journal:
             raise
         segment = _OpenSegment(self.next_sequence, file, SEGMENT_START)
         self._segments.append(segment)
+        self.size_bytes += segment.end
         self._unsynced.append(segment)
         self._folder_unsynced = True
         return segment
@@ -177,7 +180,7 @@ class Journal:
         while self.synced < sequence:
             self._check_usable()
             self._sync_requested.set()
-            await self._sync_done.wait()
+            await self._sync_done.park()
 
     def when_synced(self, sequence: int, done: Done) -> None:
         """Like ``wait_synced``, without a task: ``done`` is called where the sync ends, or at once.
@@ -187,10 +190,32 @@ class Journal:
         elif self._failure is not None:
             done(self._failure)
         else:
+            if not (self._waiting or at_end_of_round(self._sync_in_place)):
+                self._sync_requested.set()
             self._waiting.append((sequence, done))
-            self._sync_requested.set()
 
-    def _call_waiting(self) -> None:
+    def _sync_in_place(self) -> None:
+        """Sync if that is one call and the disk is fast; otherwise the task does it."""
+        is_simple = len(self._unsynced) == 1 and not (self._is_syncing or self._folder_unsynced)
+        try:
+            if is_simple and self._unsynced[0].file.sync_nowait():
+                self._unsynced = []
+                self.synced = self.last
+                self._sync_ended()
+                return
+        except TideError as error:
+            self._failed(error)
+            self._sync_ended()
+        self._sync_requested.set()
+
+    def _failed(self, error: TideError) -> None:
+        self._failure = TideError(
+            Code.DEVICE_ERROR, f"the journal cannot be synced: {error.detail}"
+        )
+
+    def _sync_ended(self) -> None:
+        if self._sync_done:
+            self._sync_done.unpark_all()
         waiting, self._waiting = self._waiting, []
         for sequence, done in waiting:
             self.when_synced(sequence, done)
@@ -200,15 +225,16 @@ class Journal:
         while True:
             await self._sync_requested.wait()
             self._sync_requested = trio.Event()
+            self._check_usable()
             if self.synced < self.last:
                 await self._sync()
-                if self.on_synced is not None:
-                    await self.on_synced()
+            if self.on_synced is not None:
+                await self.on_synced()
 
     async def _sync(self) -> None:
         target, segments = self.last, self._unsynced
         names, self._folder_unsynced = self._folder_unsynced, False
-        self._unsynced = []
+        self._unsynced, self._is_syncing = [], True
         try:
             for segment in segments:
                 if not segment.file.sync_nowait():
@@ -216,16 +242,13 @@ class Journal:
             if names:
                 await self._disk.sync_folder(JOURNAL)
         except TideError as error:
-            self._failure = TideError(
-                Code.DEVICE_ERROR, f"the journal cannot be synced: {error.detail}"
-            )
+            self._failed(error)
             raise
         else:
             self.synced = target
         finally:
-            self._sync_done.set()
-            self._sync_done = trio.Event()
-            self._call_waiting()
+            self._is_syncing = False
+            self._sync_ended()
 
     def _check_usable(self) -> None:
         if self._failure is not None:
@@ -243,6 +266,7 @@ class Journal:
         self._dead = max(self._dead, dead)
         while self.trimmable(dead):
             segment = self._segments.pop(0)
+            self.size_bytes -= segment.end
             segment.file.close()
             self._disk.remove(segment_path(segment.first))
 

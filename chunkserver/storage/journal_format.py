@@ -30,6 +30,7 @@ _RECORD = struct.Struct("<4sIHHIQQQQ")
 _SEGMENT_MAGIC = b"TFjourn1"
 _SEGMENT = struct.Struct("<8s3Q")
 _WRITE = struct.Struct("<QII")
+_PATCH = struct.Struct(_WRITE.format + "Q")
 _ENTRY = struct.Struct("<IQ")
 _VERSION = struct.Struct("<QqQ")
 _NUMBER = struct.Struct("<Q")
@@ -103,9 +104,9 @@ def pack_record(
 ) -> list[Buffer]:
     """The buffers of a record. Those of the body are included as they are, without a copy."""
     length = sum(map(len, body))
-    fields = (_RECORD_MAGIC, length, kind, 0, owner, sequence, synced, handle)
-    seal = checksum_of((_RECORD.pack(*fields, 0), *body))
-    return [_RECORD.pack(*fields, seal), *body, bytes(-length % 8)]
+    head = _RECORD.pack(_RECORD_MAGIC, length, kind, 0, owner, sequence, synced, handle, 0)
+    seal = _NUMBER.pack(checksum_of((head, *body)))
+    return [head[: -_NUMBER.size] + seal, *body, bytes(-length % 8)]
 
 
 def record_bytes(body_bytes: int) -> int:
@@ -162,6 +163,11 @@ def write_body(
     """The body of a WRITE record. ``data`` is written without a copy."""
     head = _WRITE.pack(version, offset, sum(map(len, data)))
     return [head, struct.pack(f"<{len(sums)}Q", *sums), *data]
+
+
+def patch_body(version: int, offset: int, block_sum: int, data: Buffer) -> list[Buffer]:
+    """The same for bytes within one block."""
+    return [_PATCH.pack(version, offset, len(data), block_sum), data]
 
 
 def read_write(body: memoryview) -> Write:

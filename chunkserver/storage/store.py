@@ -25,7 +25,7 @@ from ...fs.messages.chunk import ChunkReport
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
-from .chunk import Chunk, DamagedError, WritePlan
+from .chunk import Chunk, DamagedError, Patch, WritePlan
 from .chunk_format import (
     CHUNKS,
     DATA_START,
@@ -48,6 +48,7 @@ from .journal_format import (
     Kind,
     Version,
     number_body,
+    patch_body,
     version_body,
     write_body,
 )
@@ -247,12 +248,16 @@ class Store:
             raise chunk.failure
         if not data:
             return 0
+        block, start = divmod(offset, BLOCK_BYTES)
+        is_patch = len(data) < BLOCK_BYTES and start + len(data) <= BLOCK_BYTES
         try:
-            plan = self._plan(chunk, offset, data)
-            if plan is None:
+            if is_patch and chunk.is_synced(block):
+                is_written = self._patch(chunk, block, start, data)
+            else:
+                is_written = self._write_as_planned(chunk, offset, data)
+            if not is_written:
                 chunk.forget_partial_blocks()
                 return None
-            self._execute(chunk, plan)
         except TideError as error:
             chunk.forget_partial_blocks()
             self._report_damage(error)
@@ -260,12 +265,33 @@ class Store:
         needed = max(chunk.create_record, chunk.dirty_mark or 0)
         return needed if needed > self.journal.synced else 0
 
-    def _plan(self, chunk: Chunk, offset: int, data: memoryview) -> WritePlan | None:
+    def _patch(self, chunk: Chunk, block: int, start: int, data: memoryview) -> bool:
+        """Write to a part of a synced block, as databases do. False: it must be read first."""
+        file, offset = self.table.files.get(chunk.handle), block * BLOCK_BYTES + start
+        found = chunk.patched(file, block, start, data)
+        if found is None:
+            return False
+        if self.check_room(len(data)):
+            file.allocate(DATA_START + offset, len(data))
+        body = patch_body(chunk.version, offset, found, data)
+        patch = Patch(self.journal.append(Kind.WRITE, chunk.handle, body), start, data)
+        overlay_bytes, length = chunk.overlay_bytes, chunk.length
+        chunk.patch_done(block, patch, found, self._clock.monotonic_ns())
+        self.checkpointer.overlay_grew(chunk, chunk.overlay_bytes - overlay_bytes)
+        if chunk.length != length:
+            self.table.update(chunk)
+        return True
+
+    def _write_as_planned(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
+        """Any other write. False: a block must be read first."""
         file = self.table.files.get(chunk.handle)
         plan = chunk.plan_write(file, offset, data, self.journal.synced)
-        if plan is not None and self.check_room(len(data)):
+        if plan is None:
+            return False
+        if self.check_room(len(data)):
             file.allocate(DATA_START + offset, len(data))
-        return plan
+        self._execute(chunk, plan)
+        return True
 
     def _execute(self, chunk: Chunk, plan: WritePlan) -> None:
         sequence = 0

@@ -32,6 +32,7 @@ INLINE_MAX_US = 1_000
 of 0.3 ms, direct syncs gave 15 to 25 % more fsyncs and creates a second."""
 INLINE_MAX_BYTES = 256 * KIB
 CALLS_REMEMBERED = 15
+CALLS_EXCUSED = 5
 SCRATCH_BYTES = 1 * MIB
 STREAM_MIN_BYTES = 512 * KIB
 """After two reads of this size in a row, the kernel is asked to fetch the next one."""
@@ -82,13 +83,15 @@ class Pace:
 
     On a busy machine a call lasts long because its thread waits for a CPU when the device is done.
     That is no reason for a thread, which would wait once more. So after a call that lasted long the
-    time of the next one is taken without that wait.
+    time of the next one is taken without that wait. If the device was fast then, the next few long
+    calls are put down to the machine: to ask takes six system calls.
     """
 
     def __init__(self, *, is_fast: bool = False) -> None:
         """``is_fast``: so it is taken to be until it is known."""
         self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_REMEMBERED)
         self._doubtful = False
+        self._excused = 0
 
     def inline(self, size_bytes: int) -> bool:
         """Whether to make a call directly: it concerns few bytes, and most recent ones were
@@ -103,11 +106,16 @@ class Pace:
         began_ns = time.perf_counter_ns()
         result = call()
         duration_ns = time.perf_counter_ns() - began_ns
-        self._doubtful = duration_ns >= INLINE_MAX_US * 1000
+        is_long = duration_ns >= INLINE_MAX_US * 1000
         if exact:
-            duration_ns -= waited_for_cpu_ns() - waited_ns
-        if exact or not self._doubtful:
-            self._were_fast.append(duration_ns < INLINE_MAX_US * 1000)
+            is_fast = duration_ns - (waited_for_cpu_ns() - waited_ns) < INLINE_MAX_US * 1000
+            self._were_fast.append(is_fast)
+            self._excused = CALLS_EXCUSED if is_fast else 0
+        elif not is_long:
+            self._were_fast.append(True)
+        elif self._excused:
+            self._excused -= 1
+        self._doubtful = is_long and not self._excused
         return result
 
 
@@ -202,16 +210,12 @@ class RealFile:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def write(self, offset: int, buffers: Sequence[Buffer]) -> None:
-        left = [memoryview(buffer) for buffer in buffers if len(buffer)]
         try:
-            while left:
-                count = os.pwritev(self._descriptor, left[:BUFFERS_MAX], offset)
+            while buffers:
+                count = os.pwritev(self._descriptor, buffers[:BUFFERS_MAX], offset)
                 self._unsynced_bytes += count
                 offset += count
-                while left and count >= len(left[0]):
-                    count -= len(left.pop(0))
-                if count:
-                    left[0] = left[0][count:]
+                buffers = () if count == sum(map(len, buffers)) else _behind(buffers, count)
         except OSError as error:
             self._fail(error, "writing")
 
@@ -286,6 +290,16 @@ class RealFile:
 
     def _fail(self, error: OSError, doing: str) -> NoReturn:
         raise translate(error, doing, self._path) from None
+
+
+def _behind(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
+    """The buffers without their first ``count`` bytes."""
+    left: list[Buffer] = []
+    for buffer in buffers:
+        if count < len(buffer):
+            left.append(memoryview(buffer)[count:])
+        count = max(count - len(buffer), 0)
+    return left
 
 
 class RealDisk:

@@ -221,7 +221,9 @@ class Log:
         assert records[0].index == before + 1, (records[0].index, before)
         try:
             await self._write(records, before)
-            await self._segments[-1].file.sync()
+            file = self._segments[-1].file
+            if not file.sync_nowait():
+                await file.sync()
             self.syncs += 1
         except TideError as error:
             if error.code is Code.NO_SPACE:

@@ -91,6 +91,19 @@ def _answers_before_the_sync(_when_synced: Any) -> Any:
 ANSWERING_BEFORE_THE_SYNC = patching(Journal, "when_synced", _answers_before_the_sync)
 """Chunkservers, for the scene of ``test_databases.py`` that notices it: long runs seldom do."""
 
+
+def _ends_the_round_without_a_sync(_sync_in_place: Any) -> Any:
+    def sync_in_place(self: Journal) -> None:
+        waiting, self._waiting = self._waiting, []
+        for _, done in waiting:
+            done(None)
+
+    return sync_in_place
+
+
+ENDING_THE_ROUND_UNSYNCED = patching(Journal, "_sync_in_place", _ends_the_round_without_a_sync)
+"""The same, for the sync that needs no task."""
+
 NO_LOCKS = {"lock_callers": 0, "lockers": 0, "counters": 0, "appenders": 0}
 GROUP = {"members": 3, "callers": 3, "clients": 0, "applications": 0, "rivals": 0} | {
     "chunkservers": 0,

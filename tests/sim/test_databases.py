@@ -3,6 +3,7 @@
 The other mount looks now and then, so it has cached what the file was a moment before.
 """
 
+import operator
 import random
 from contextlib import nullcontext
 from itertools import count
@@ -14,12 +15,12 @@ from tidefs.client.modlog import reintegrate
 from tidefs.tests.depth import deep
 
 from .cluster import Server
-from .mutations import ANSWERING_BEFORE_THE_SYNC
+from .mutations import ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED
 from .stage import Stage, play
 from .user import OpenFile, User
 
 PATH = (b"database",)
-PAGE_BYTES, PAGES = 4_096, 20
+PAGE_BYTES, PAGES, PAGES_MAX = 4_096, 20, 200
 MODES = ("strict", "strict", "uncached", "nfs")
 
 
@@ -33,30 +34,47 @@ def lose_power(server: Server) -> None:
     server.start()
 
 
+def make_disks_fast(stage: Stage) -> None:
+    """Then logs and journals are synced in place."""
+    for server in stage.cluster.servers():
+        server.disk.latency_s = 0
+
+
 async def pages(file: OpenFile) -> list[int]:
     """The number on each; no page is torn."""
-    data = await file.read(0, PAGES * PAGE_BYTES)
+    data = await file.read(0, PAGES_MAX * PAGE_BYTES)
     found = [int.from_bytes(data[at : at + 4], "big") for at in range(0, len(data), PAGE_BYTES)]
     assert data == b"".join(map(page, found))
+    assert 0 not in found[PAGES:], "the file has grown before its bytes were there"
     return found
 
 
+def has_all(found: list[int], synced: list[int]) -> bool:
+    """Whether each page is at least as new as it was when it was synced."""
+    return len(found) >= len(synced) and all(map(operator.ge, found, synced))
+
+
+@pytest.mark.parametrize("grows", [False, True])
 @pytest.mark.parametrize("seed", range(deep(8)))
-def test_what_was_synced_is_seen_after_a_crash(seed: int, monkeypatch: Any) -> None:
+def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
+    """Pages are overwritten; and, as in a new write-ahead log, some are added."""
     monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)  # these disks are small
     chance = random.Random(f"{seed} database")
     synced = [0] * PAGES
 
     async def work(file: OpenFile) -> None:
         for number in count(1):
-            at = chance.randrange(PAGES)
+            is_new = grows and len(synced) < PAGES_MAX and chance.random() < 0.5
+            at = len(synced) if is_new else chance.randrange(len(synced))
             await file.write(at * PAGE_BYTES, page(number))
             await file.fdatasync()
-            synced[at] = number
+            synced[at : at + 1] = [number]
             if chance.random() < 0.05:
                 await trio.sleep(2 * chance.random())
 
     async def scene(stage: Stage) -> None:
+        if seed % 4 < 2:
+            make_disks_fast(stage)
         writer, reader = await stage.mount("c0"), await stage.mount("c1", chance.choice(MODES))
         mine = await writer.create(PATH, 0o644)
         await mine.write(0, page(0) * PAGES)
@@ -67,7 +85,7 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, monkeypatch: Any) -> N
                 before = list(synced)
                 file = await reader.open(PATH)
                 found = await pages(file)
-                assert all(new >= old for new, old in zip(found, before, strict=True))
+                assert has_all(found, before)
                 await file.close()
                 if chance.random() < 0.5:  # while it works
                     lose_power(chance.choice(stage.cluster.chunkservers))
@@ -81,7 +99,7 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, monkeypatch: Any) -> N
             for server in stage.cluster.servers():
                 lose_power(server)
         found = await pages(await reader.open(PATH))
-        assert all(new >= old for new, old in zip(found, synced, strict=True)), victims
+        assert has_all(found, synced), victims
         late = await stage.mount("c2")
         assert await pages(await late.open(PATH)) == found
 
@@ -89,13 +107,17 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, monkeypatch: Any) -> N
     play(scene, members=3, chunkservers=copies, replicas=copies)
 
 
-@pytest.mark.parametrize("broken", [False, True])
-def test_everything_loses_power_at_once(broken: bool) -> None:
+@pytest.mark.parametrize("is_fast", [False, True])
+@pytest.mark.parametrize("broken", [None, ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED])
+def test_everything_loses_power_at_once(broken: Any, is_fast: bool, monkeypatch: Any) -> None:
     """And a chunkserver that answers before its sync is noticed."""
+    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)
     expected = page(29) + page(30) + page(29) * (PAGES - 2)
     kept: list[bool] = []
 
     async def scene(stage: Stage) -> None:
+        if is_fast:
+            make_disks_fast(stage)
         mine = await (await stage.mount("c0")).create(PATH, 0o644)
         for number in range(1, 30):
             await mine.write(0, page(number) * PAGES)
@@ -108,7 +130,7 @@ def test_everything_loses_power_at_once(broken: bool) -> None:
         file = await (await stage.mount("c1")).open(PATH)
         kept.append(await file.read(0, len(expected)) == expected)
 
-    with ANSWERING_BEFORE_THE_SYNC() if broken else nullcontext():
+    with broken() if broken else nullcontext():
         play(scene, chunkservers=2, replicas=2)
     assert kept == [not broken]
 

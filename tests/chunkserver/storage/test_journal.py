@@ -6,9 +6,11 @@ import pytest
 import trio
 from tidefs.chunkserver.storage.journal import Journal
 from tidefs.chunkserver.storage.journal_format import JOURNAL, Kind, number_body, read_number
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
+from tidefs.fs.ports.rounds import run_round
 from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.crash_disk import CrashDisk, CrashFile
 from tidefs.tests.sim.ports import SimulatedRandomness
 
 
@@ -72,6 +74,72 @@ def test_all_that_wait_share_one_sync():
             assert journal.synced == journal.last
             nursery.cancel_scope.cancel()
         assert trio.current_time() < 0.1
+
+    determinism.run(main, 0)
+
+
+def append_and_wait(journal: Journal, outcomes: list, count: int) -> None:
+    for number in range(count):
+        journal.when_synced(journal.append(Kind.CREATE, 1, [number_body(number)]), outcomes.append)
+    assert not outcomes
+
+
+@pytest.mark.parametrize("is_fast", [True, False])
+def test_the_writes_of_a_round_share_a_sync_at_its_end_if_the_disk_is_fast(is_fast):
+    async def main():
+        disk = await new_disk(0)
+        journal, outcomes = journal_on(disk), []
+        await journal.read()
+        disk.latency_s = 0 if is_fast else 0.01
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(journal.run)
+            run_round(append_and_wait, journal, outcomes, 20)
+            assert outcomes == [None] * 20 * is_fast
+            await journal.wait_synced(journal.last)
+            assert outcomes == [None] * 20
+            nursery.cancel_scope.cancel()
+        disk.crash(SimulatedRandomness("crash"))
+        assert numbers(await journal_on(disk).read()) == list(range(20))
+
+    determinism.run(main, 0)
+
+
+def test_a_round_does_not_overtake_a_sync_that_has_begun():
+    """Which may fail, and only once: then nobody knows what is on the disk."""
+
+    async def main():
+        disk = await new_disk(0)
+        journal, outcomes = journal_on(disk), []
+        await journal.read()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(journal.run)
+            journal.append(Kind.CREATE, 1, [number_body(1)])
+            journal.request_sync()
+            await trio.sleep(disk.latency_s / 2)
+            disk.latency_s = 0
+            run_round(append_and_wait, journal, outcomes, 1)
+            assert not outcomes
+            await journal.wait_synced(journal.last)
+            assert outcomes == [None]
+            nursery.cancel_scope.cancel()
+
+    determinism.run(main, 0)
+
+
+def test_a_sync_that_fails_at_the_end_of_a_round_fails_all_and_ends_the_journal(monkeypatch):
+    def fail(_file):
+        raise TideError(Code.DEVICE_ERROR, "the disk says no")
+
+    async def main():
+        journal, outcomes = journal_on(await new_disk(0)), []
+        await journal.read()
+        monkeypatch.setattr(CrashFile, "sync_nowait", fail)
+        run_round(append_and_wait, journal, outcomes, 2)
+        assert [error.code for error in outcomes] == [Code.DEVICE_ERROR] * 2
+        assert journal.synced == journal.last - 2
+        monkeypatch.undo()
+        with pytest.raises(TideError, match="the disk says no"):
+            await journal.run()
 
     determinism.run(main, 0)
 

@@ -178,6 +178,16 @@ def test_the_wait_for_a_cpu_is_not_the_device(monkeypatch):
     assert not syncs.pace.inline(0)
 
 
+def test_a_busy_machine_is_not_asked_at_each_sync(monkeypatch):
+    syncs, asked = Syncs(monkeypatch), []
+    monkeypatch.setattr(
+        disk_real, "waited_for_cpu_ns", lambda: asked.append(1) or syncs.now_us * 900
+    )
+    syncs.take(300, cpu_us=4000)
+    assert syncs.pace.inline(0)
+    assert len(asked) < disk_real.CALLS_REMEMBERED / 2
+
+
 def test_short_reads_wait_in_place_only_while_the_disk_is_fast(disk, monkeypatch):
     file = disk.open("chunk", create=True)
     content = bytes(range(256)) * 2048
