@@ -7,29 +7,44 @@ class QuickLock:
     """As ``trio.Lock``, or as ``trio.Semaphore`` with several ``places``: first come, first served.
 
     But if there is a place, ``async with`` goes on at once. Those of trio let all other tasks run
-    before, and each such turn of the event loop costs some 60 us: a synced write took five.
+    before, and each such turn of the event loop costs some 60 us: a synced write took five. And it
+    belongs to no task, so a request can hold it until its reply is read.
     """
 
-    __slots__ = ("_places",)
+    __slots__ = ("_free", "_queue")
 
     def __init__(self, places: int = 1) -> None:
-        self._places = trio.Lock() if places == 1 else trio.Semaphore(places)
+        self._free = places
+        self._queue: trio.lowlevel.ParkingLot | None = None
 
     def locked(self) -> bool:
-        """Whether the only place is taken."""
-        assert isinstance(self._places, trio.Lock)
-        return self._places.locked()
+        """Whether all places are taken."""
+        return not self._free
 
     @property
     def waiting(self) -> int:
         """How many tasks wait for a place."""
-        return self._places.statistics().tasks_waiting
+        return 0 if self._queue is None else len(self._queue)
+
+    def acquire_nowait(self) -> None:
+        """Take a place. The caller has checked that there is one."""
+        assert self._free
+        self._free -= 1
+
+    def release(self) -> None:
+        """Give a place back, or to the task that has waited longest."""
+        if self._queue:
+            self._queue.unpark()
+        else:
+            self._free += 1
 
     async def __aenter__(self) -> None:
-        try:
-            self._places.acquire_nowait()
-        except trio.WouldBlock:
-            await self._places.acquire()
+        if self._free:
+            self._free -= 1
+            return
+        if self._queue is None:
+            self._queue = trio.lowlevel.ParkingLot()
+        await self._queue.park()
 
     async def __aexit__(self, *_: object) -> None:
-        self._places.release()
+        self.release()

@@ -27,7 +27,7 @@ class IntervalSet:
 
     def __iter__(self) -> Iterator[Range]:
         edges = self._edges
-        return iter([(edges[at], edges[at + 1]) for at in range(0, len(edges), 2)])
+        return zip(edges[::2], edges[1::2], strict=True)
 
     def __bool__(self) -> bool:
         return bool(self._edges)
@@ -54,20 +54,36 @@ class IntervalSet:
         if start >= end:
             return 0
         edges = self._edges
-        new = end - start - self.count(start, end)
+        if not edges:
+            edges += start, end
+            self.bytes = end - start
+            return end - start
         low, high = bisect_left(edges, start), bisect_right(edges, end)
-        edges[low:high] = [start] * (low % 2 == 0) + [end] * (high % 2 == 0)
+        if low < high:
+            new = end - start - _covered(edges, low, high, start, end)
+            edges[low:high] = (start, end)[low % 2 : 2 - high % 2]
+        elif low % 2:
+            return 0
+        else:
+            new = end - start
+            edges[low:low] = start, end
         self.bytes += new
         return new
 
     def remove(self, start: int, end: int) -> int:
         """Remove a range; how many bytes were removed."""
-        if start >= end or not self._edges:
-            return 0
         edges = self._edges
-        gone = self.count(start, end)
+        if start >= end or not edges:
+            return 0
+        if start <= edges[0] and edges[-1] <= end:
+            gone, self.bytes = self.bytes, 0
+            edges.clear()
+            return gone
         low, high = bisect_left(edges, start), bisect_right(edges, end)
-        edges[low:high] = [start] * (low % 2) + [end] * (high % 2)
+        if low == high and not low % 2:
+            return 0
+        gone = _covered(edges, low, high, start, end)
+        edges[low:high] = (start, end)[1 - low % 2 : 1 + high % 2]
         self.bytes -= gone
         return gone
 
@@ -91,7 +107,10 @@ class IntervalSet:
 
     def count(self, start: int, end: int) -> int:
         """How many bytes of the range the set contains."""
-        return sum(stop - begin for begin, stop in self.within(start, end))
+        if start >= end:
+            return 0
+        edges = self._edges
+        return _covered(edges, bisect_left(edges, start), bisect_right(edges, end), start, end)
 
     def within(self, start: int, end: int) -> list[Range]:
         """The parts of the range that the set contains."""
@@ -121,3 +140,10 @@ class IntervalSet:
         """The whole range that holds ``offset``."""
         at = bisect_right(self._edges, offset)
         return (self._edges[at - 1], self._edges[at]) if at % 2 else None
+
+
+def _covered(edges: list[int], low: int, high: int, start: int, end: int) -> int:
+    """How many bytes of a range are inside; ``edges[low:high]`` are those within it. That is the
+    sum of all ends without the sum of all starts, where the range cuts off what crosses it."""
+    ends = sum(edges[low | 1 : high : 2]) + high % 2 * end
+    return ends - sum(edges[low + low % 2 : high : 2]) - low % 2 * start

@@ -78,12 +78,12 @@ class DeferredWrites:
         was_deferred = file.has_deferred
         # Inline bytes that a new file moves to chunks must be cached.
         is_whole = was_deferred or file.valid.covers(0, file.server_size)
-        if not (
-            (is_whole if is_new else file.inline is False)
-            and (was_deferred or not file.modified)
-            and reintegrator.keeps(file, offset, offset + len(data))
-            and self._writer.has_room(len(data))
-        ):
+        if not (is_whole if is_new else file.inline is False):
+            return False
+        if (not was_deferred and file.modified) or not self._writer.has_room(len(data)):
+            return False
+        known = reintegrator.keeps(file, offset, offset + len(data))
+        if known is None:
             return False
         if is_new:
             file.leave_inode()
@@ -92,7 +92,7 @@ class DeferredWrites:
         goes_on = not is_new and file.changes.dirty.intersects(offset - 1, offset)
         file.write(offset, data, now_ns)
         cost_bytes = len(data) if is_new else 0 if goes_on else SCATTERED_COST_BYTES
-        written = reintegrator.wrote(file, cost_bytes, now_ns, mtime_ns)
+        written = reintegrator.wrote(file, known, cost_bytes, now_ns, mtime_ns)
         self._backend.absorb(written, own=1)
         if not is_new:
             self._writer.written(file, offset)

@@ -9,7 +9,7 @@ the new one. All four are *pinned*: the cache must keep the bytes, since they ma
 again.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
@@ -50,16 +50,16 @@ class Changes:
     @property
     def bytes(self) -> int:
         """The number of changed bytes; one that was written again counts twice."""
-        return sum(ranges.bytes for ranges in self._sets())
+        return self.dirty.bytes + self.pushing.bytes + self.pushed.bytes + self.committing.bytes
 
     @property
     def end(self) -> int:
         """The offset after the last changed byte: the file is at least that long."""
-        return max(ranges.end for ranges in self._sets())
+        return max(ranges.end for ranges in self._sets()) if self else 0
 
     def pinned(self, start: int, end: int) -> bool:
         """Whether the range contains a changed byte."""
-        return any(ranges.intersects(start, end) for ranges in self._sets())
+        return bool(self) and any(ranges.intersects(start, end) for ranges in self._sets())
 
     def pinned_ranges(self, start: int = 0, end: int = FOREVER) -> IntervalSet:
         """The changed bytes of a range."""
@@ -72,10 +72,8 @@ class Changes:
     def take(self, start: int, end: int) -> None:
         """These dirty bytes are sent now. None of them may be in flight already: of two writes of a
         byte in flight, it is not known which arrives last."""
-        assert self.dirty.covers(start, end)
-        assert not self.pushing.intersects(start, end)
-        self.dirty.remove(start, end)
-        self.pushing.add(start, end)
+        taken, new = self.dirty.remove(start, end), self.pushing.add(start, end)
+        assert taken == new == end - start
 
     def arrived(self, start: int, end: int) -> None:
         """These bytes are on all replicas."""
@@ -134,6 +132,22 @@ def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
         batch.append(piece)
     if batch:
         yield batch
+
+
+def only_batch(ranges: IntervalSet) -> list[Range]:
+    """The ranges, if they are small and one write request takes them all; otherwise none."""
+    if not 0 < ranges.bytes <= WRITE_SCATTERED_MAX_BYTES or len(ranges) > WRITE_RANGES_MAX:
+        return []
+    batch = list(ranges)
+    return batch if batch[0][0] // CHUNK_BYTES == (batch[-1][1] - 1) // CHUNK_BYTES else []
+
+
+def placed(batch: Sequence[Range]) -> tuple[int, list[tuple[int, int]]]:
+    """The fields ``offset`` and ``also`` of the write request for a batch."""
+    offset = batch[0][0] % CHUNK_BYTES
+    if len(batch) == 1:
+        return offset, []
+    return offset, [(start % CHUNK_BYTES, end - start) for start, end in batch[1:]]
 
 
 def split_range(start: int, end: int) -> Iterator[Range]:

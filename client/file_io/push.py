@@ -17,6 +17,7 @@ from ...fs.quick_lock import QuickLock
 from ..cache.intervals import FOREVER, Range
 from ..servers.interface import MetaServers
 from .backend import Backend, chunk_runs, fetch_layout
+from .dirty_ranges import placed
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .pending import Reservation, Written
@@ -69,7 +70,7 @@ class Pusher:
                 await retry.pause(error)
             else:
                 if good:
-                    _note(file, slot.place)
+                    note_written(file, slot.place)
                     for start, end in ranges:
                         if not sync:
                             file.unsynced.note(slot.place, start, end)
@@ -229,13 +230,12 @@ class Pusher:
     async def _send_now(
         self, file: File, place: ChunkPlace, ranges: Sequence[Range], *, sync: bool
     ) -> None:
-        (first, _), *others = ranges
-        also = [(start % CHUNK_BYTES, end - start) for start, end in others]
+        offset, also = placed(ranges)
         async with self._limit:
             file.check_not_lost()
             loan = file.lend(ranges)
             await self._backend.chunks.write(
-                place, first % CHUNK_BYTES, loan.buffers, file.fence, sync=sync, also=also
+                place, offset, loan.buffers, file.fence, sync=sync, also=also
             )
             loan.give_back()
 
@@ -308,11 +308,13 @@ def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
     )
 
 
-def _note(file: File, place: ChunkPlace) -> None:
+def note_written(file: File, place: ChunkPlace) -> None:
     """The chunk has uncommitted bytes."""
     before = file.written.get(place.index)
-    version = place.version if before is None else min(before.version, place.version)
-    file.written[place.index] = Written(place.handle, version)
+    if before is None:
+        file.written[place.index] = Written(place.handle, place.version)
+    elif before != (place.handle, place.version):
+        file.written[place.index] = Written(place.handle, min(before.version, place.version))
 
 
 def _check_still_inline(file: File, layout: Layout) -> None:

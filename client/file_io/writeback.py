@@ -84,7 +84,7 @@ class Writer:
     def written(self, file: File, offset: int) -> None:
         """The byte at ``offset`` became dirty: push the dirty bytes around it, if there are
         enough."""
-        if file.quiesced or file.failure is not None:
+        if file.changes.dirty.bytes < WRITE_BEHIND_BYTES or file.quiesced or file.failure:
             return
         around = file.changes.dirty.around(offset)
         if around is None:
@@ -230,9 +230,10 @@ class Writer:
 
     async def push_all(self, file: File) -> None:
         """Push all dirty bytes, several requests at a time."""
+        if not file.changes.dirty:
+            return
         failures: list[TideError] = []
-        if file.changes.dirty:
-            await self.pusher.prepare(file)
+        await self.pusher.prepare(file)
 
         async def one(ranges: list[Range]) -> None:
             try:

@@ -12,8 +12,10 @@ request does not wait any more, it came too late.
 import errno
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeAlias
+from functools import partial
+from typing import Any, TypeAlias
 
+import msgspec
 import trio
 
 from ...fs.errors import TideError
@@ -49,7 +51,7 @@ ImpliedInvalidations: TypeAlias = dict[int, tuple[int, Callable[[tuple[int]], No
 names: each with that thread, and with a function that makes the kernel forget them at once."""
 
 
-class _Waiting(NamedTuple):
+class _Waiting(msgspec.Struct, eq=False):
     """A request that could not be answered at once. It waits for ``answer``, or has a task with a
     ``scope``."""
 
@@ -110,7 +112,7 @@ class Dispatcher:
         )
 
     def handle(self, buffer: memoryview, length: int) -> bool:
-        """Future the request at the start of ``buffer``; whether the buffer is kept."""
+        """Answer the request at the start of ``buffer``; whether the buffer is kept."""
         try:
             header = decode_header(buffer, length)
         except MalformedRequestError as error:
@@ -159,11 +161,14 @@ class Dispatcher:
     # --- when a server's reply comes in
 
     def _answer_later(self, waiting: _Waiting, answer: Future[Any]) -> None:
-        waiting = waiting._replace(answer=answer)
+        waiting.answer = answer
         self._waiting[waiting.header[UNIQUE]] = waiting
-        answer.on_resolved(lambda outcome: self._resolved(waiting, outcome))
+        answer.on_resolved(partial(self._resolved, waiting))
 
     def _resolved(self, waiting: _Waiting, outcome: Any) -> None:
+        if type(outcome) is Future:
+            self._answer_later(waiting, outcome)
+            return
         if hasattr(outcome, "__await__"):
             self._start(waiting, outcome)
         else:
@@ -177,7 +182,7 @@ class Dispatcher:
             self._give_back(waiting.buffer)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
-        """Future it with this errno, now or soon."""
+        """Answer it with this errno, now or soon."""
         if waiting.scope is not None:
             waiting.scope.cancel()
         elif waiting.answer is not None:
@@ -204,7 +209,7 @@ class Dispatcher:
 
     def _start(self, waiting: _Waiting, answer: Awaitable[Any]) -> None:
         scope = trio.CancelScope()
-        waiting = waiting._replace(answer=None, scope=scope)
+        waiting.answer, waiting.scope = None, scope
         self._waiting[waiting.header[UNIQUE]] = waiting
         nursery = self.outliving if waiting.operation.outlives else self.nursery
         nursery.start_soon(self._wait, waiting, answer, scope)

@@ -67,10 +67,15 @@ class LockTable:
 
     def covers(self, holder: Holder, piece: Piece) -> bool:
         """Whether it has locked all of a range, at least in that mode."""
-        return all(
-            part.exclusive or part.exclusive is piece.exclusive
-            for part in self.pieces(holder, piece.start, piece.end)
-        )
+        held = self._find(holder)
+        if held is None:
+            return False
+        start, end, exclusive = piece
+        if held.exclusive.covers(start, end):
+            return True
+        if exclusive:
+            return False
+        return held.exclusive.count(start, end) + held.shared.count(start, end) == end - start
 
     def token_of(self, holder: Holder) -> int:
         """The highest token of its locks."""
@@ -83,15 +88,13 @@ class LockTable:
         return held is not None and bool(held.exclusive)
 
     def token(self, inode: int, *kinds: LockKind) -> int:
-        """The highest token of the locks of these kinds on a file; 0: there are none."""
-        return max(
-            (
-                held.token
-                for holder, held in self._files.get(inode, {}).items()
-                if holder.kind in kinds
-            ),
-            default=0,
-        )
+        """The highest token of the locks on a file, or of those of some kinds; 0: there are
+        none."""
+        token = 0
+        for holder, held in self._files.get(inode, {}).items():
+            if held.token > token and (not kinds or holder.kind in kinds):
+                token = held.token
+        return token
 
     def through(self, inode: int, handle: int) -> list[Holder]:
         """The holders that got locks through this open file and still have some."""
@@ -112,7 +115,10 @@ class LockTable:
     def granted(self, holder: Holder, piece: Piece, token: int, handle: int) -> None:
         """It has locked a range, whatever it had there before. ``handle`` 0: without an open
         file."""
-        held = self._files.setdefault(holder.inode, {}).setdefault(holder, _Held())
+        holders = self._files.setdefault(holder.inode, {})
+        held = holders.get(holder)
+        if held is None:
+            held = holders[holder] = _Held()
         into, other = held.shared, held.exclusive
         if piece.exclusive:
             into, other = other, into
@@ -129,7 +135,7 @@ class LockTable:
             return
         held.exclusive.remove(start, end)
         held.shared.remove(start, end)
-        if not held.exclusive and not held.shared:
+        if not (held.exclusive.bytes or held.shared.bytes):
             del self._files[holder.inode][holder]
             if not self._files[holder.inode]:
                 del self._files[holder.inode]

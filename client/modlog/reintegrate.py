@@ -64,6 +64,7 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import BeginLog, LogBegun, Refused, Reintegrate, Reintegrated
 from ...fs.messages.promises import Claim
 from ...fs.ports.clock import Clock
+from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .in_place_sync import InPlaceSyncs
@@ -155,6 +156,8 @@ class Reintegrator:
         self._may_send = trio.Event()
         self._may_send.set()
         self._more = trio.Event()
+        self._is_timed = False
+        """Whether ``run`` is about to send the log, within WRITE_BACK_MS."""
         self._is_urgent = False
         self._free_bytes = 0
         self._free_until_ns = 0
@@ -184,38 +187,38 @@ class Reintegrator:
 
     def _add(self, record: Record) -> None:
         self._log.add(record)
-        if len(self._log) == 1 or self._is_large:
+        if not self._is_timed or self._is_large:
             self._more.set()
 
     def can_write(self, inode: int, end: int) -> bool:
         """Whether a Commit of bytes of this file up to ``end`` can certainly be made here."""
         return (
-            self._accepts()
-            and end <= INLINE_MAX_BYTES
+            end <= INLINE_MAX_BYTES
+            and self._accepts()
             and self._view.attributes(inode) is not None
             and self._view.is_inline(inode)
         )
 
-    def keeps(self, file: BufferedFile, start: int, end: int) -> bool:
-        """Whether bytes of this file may be buffered though they need chunks: the file is held
-        exclusively, the cluster has room, and it is certain how much the bytes will take."""
+    def keeps(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
+        """The attributes of a file, if bytes of it may be buffered though they need chunks: it is
+        held exclusively, the cluster has room, and it is certain how much the bytes will take."""
         if not self._accepts() or self._free_bytes < ROOM_TO_KEEP_BYTES:
-            return False
+            return None
         known = self._view.attributes(file.inode)
-        if known is None or self._log.is_new(file.inode):
-            return known is not None and end <= KEPT_FILE_MAX_BYTES
+        if known is None:
+            return None
+        if self._log.is_new(file.inode):
+            return known if end <= KEPT_FILE_MAX_BYTES else None
         if start <= known.size == known.stored_bytes:
-            return True
-        return end <= known.size and file.is_stored(start, end)
+            return known
+        return known if end <= known.size and file.is_stored(start, end) else None
 
     def wrote(
-        self, file: BufferedFile, length: int, now_ns: int, mtime_ns: int | None = None
+        self, file: BufferedFile, known: Attributes, length: int, now_ns: int, mtime_ns: int | None
     ) -> Attributes:
-        """So many bytes were written to such a buffer; the new attributes of the file.
-        ``mtime_ns``: the time of the write, if that is not now."""
+        """So many bytes were written to such a buffer; the new attributes of the file. ``known``:
+        what ``keeps`` has returned. ``mtime_ns``: the time of the write, if that is not now."""
         inode, size = file.inode, file.size
-        known = self._view.attributes(inode)
-        assert known is not None, "it buffers them"
         record = self._log.written(inode)
         grown_bytes = size - known.size
         stored_bytes = size if self._log.is_new(inode) else known.stored_bytes + grown_bytes
@@ -233,10 +236,16 @@ class Reintegrator:
             self._add(record)
         else:
             record.after, record.time_ns = (after,), now_ns
-        self._log.grow(record, length)
-        if self._is_large:
-            self._more.set()
+        if length:
+            self._log.grow(record, length)
+            if self._is_large:
+                self._more.set()
         return after
+
+    def may_push(self, inode: int) -> bool:
+        """Whether buffered bytes of a file may go to the chunkservers before their batch: the
+        servers know the file, and no other client can have changed it."""
+        return self._is_exclusive and not self._log.is_new(inode)
 
     def is_prepared(self, inode: int) -> bool:
         """Whether an fsync of the file needs to sync its bytes only: see `in_place_sync.py`."""
@@ -319,12 +328,13 @@ class Reintegrator:
             try:
                 if self._needs_log:
                     await self.flush()  # the inodes with numbers of the previous range
-                    await self._batches.join(self._begin)
+                    await self._batches.start(self._begin)
+                self._is_timed = True
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     while not (self._is_large or self._is_urgent or self._needs_log):
                         await self._more.wait()
                         self._more = trio.Event()
-                self._is_urgent = False
+                self._is_timed = self._is_urgent = False
                 await self.flush()
                 if self._needs_log:
                     self._more.set()
@@ -347,7 +357,12 @@ class Reintegrator:
         """All changes that were made before this are on stable storage on the servers."""
         end = self._log.end
         while self._log.taken < end:
-            await self._batches.join(self._send)
+            await self._batches.start(self._send)
+
+    def start_flush(self) -> Future[bool]:
+        """The first step of ``flush``, without a task for the caller; whether that was all."""
+        end = self._log.end
+        return self._batches.start(self._send).add_step(lambda _: self._log.taken >= end, None)
 
     @property
     def _needs_log(self) -> bool:

@@ -4,18 +4,28 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
+from ...fs.rpc.wakeups import Doorbell
+from ..servers.future import Future
 
 
-class _Flight:
-    """One run."""
+class _Runner:
+    """The task that does one run after the other: to start one for each costs twice as much as to
+    wake it. ``do``: of the present run."""
 
     def __init__(self) -> None:
-        self.done = trio.Event()
-        self.error: TideError | None = None
+        self.do: Callable[[], Awaitable[None]] | None = None
+        self.waiting: list[Future[None]] = []
+        self.bell = Doorbell()
         self.scope = trio.CancelScope()
         self.over = trio.Event()
-        """Set when the task has ended, also if it was stopped."""
+        """Set when the task has ended."""
+
+    def end_run(self, error: TideError | None) -> None:
+        """Tell those who wait. They may start the next run."""
+        waiting, self.waiting, self.do = self.waiting, [], None
+        for future in waiting:
+            future.resolve(error)
 
 
 class SingleFlight:
@@ -24,37 +34,49 @@ class SingleFlight:
     def __init__(self, nursery: trio.Nursery) -> None:
         self.last_error: TideError | None = None
         self._nursery = nursery
-        self._flight: _Flight | None = None
+        self._runner: _Runner | None = None
 
-    async def join(self, do: Callable[[], Awaitable[None]]) -> None:
-        """Wait for the present run, or start one that calls ``do``; raise its error."""
-        flight = self._flight
-        if flight is None:
-            flight = self._flight = _Flight()
-            self._nursery.start_soon(self._run, flight, do)
-        await flight.done.wait()
-        if flight.error is not None:
-            raise flight.error
+    def start(self, do: Callable[[], Awaitable[None]]) -> Future[None]:
+        """The end of the present run, or of a new one that calls ``do``; or its error."""
+        runner = self._runner
+        if runner is None:
+            runner = self._runner = _Runner()
+            self._nursery.start_soon(self._run, runner)
+        elif runner.do is None:
+            runner.bell.ring()
+        runner.do = runner.do or do
+        future: Future[None] = Future()
+        runner.waiting.append(future)
+        return future
 
     def stop(self) -> Callable[[], Awaitable[None]]:
         """Cancel the present run. For those who wait for it, it has ended without an error. What is
         returned waits until it has really ended."""
-        flight, self._flight, self.last_error = self._flight, None, None
-        if flight is None:
+        runner, self._runner, self.last_error = self._runner, None, None
+        if runner is None:
             return trio.lowlevel.checkpoint
-        flight.scope.cancel()
-        flight.done.set()
-        return flight.over.wait
+        runner.scope.cancel()
+        runner.end_run(None)
+        return runner.over.wait
 
-    async def _run(self, flight: _Flight, do: Callable[[], Awaitable[None]]) -> None:
+    async def _run(self, runner: _Runner) -> None:
+        try:
+            with runner.scope:
+                while runner.do is not None:
+                    await self._run_once(runner, runner.do)
+                    await runner.bell.wait()
+        finally:
+            runner.over.set()
+            if self._runner is runner:  # the mount ends
+                self._runner = None
+                runner.end_run(TideError(Code.DEVICE_ERROR, "the file system is being unmounted"))
+
+    async def _run_once(self, runner: _Runner, do: Callable[[], Awaitable[None]]) -> None:
         error: TideError | None = None
         try:
-            with flight.scope:
-                await do()
+            await do()
         except TideError as failure:
             error = failure
-        finally:
-            if self._flight is flight:
-                self._flight, self.last_error, flight.error = None, error, error
-            flight.done.set()
-            flight.over.set()
+        if self._runner is runner:
+            self.last_error = error
+            runner.end_run(error)

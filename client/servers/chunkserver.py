@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -39,6 +40,7 @@ from ...fs.messages.chunk import (
     ReadChunk,
     SyncChunk,
     WriteChunk,
+    Written,
 )
 from ...fs.messages.meta import Layout, ReportFailure
 from ...fs.messages.places import ChunkPlace, ServerPlace
@@ -48,7 +50,7 @@ from ...fs.rpc.happy_eyeballs import AllFailedError, first_success
 from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
 from .future import Future, resolved
-from .interface import MetaServers
+from .interface import MetaServers, Rest
 from .local_chunks import LocalChunks
 
 log = logging.getLogger(__name__)
@@ -142,7 +144,7 @@ class ChunkClient:
             return None
         capability = self._capability(place.handle)
         request = ReadChunk(place.handle, place.version, offset, length, capability)
-        result: Future[memoryview] = Future(_ignore_cancellation)
+        result: Future[memoryview] = Future()
 
         def landed(outcome: ChunkData | TideError, data: memoryview) -> None:
             if isinstance(outcome, TideError):
@@ -210,24 +212,76 @@ class ChunkClient:
         storage."""
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
-        primary, *chain = place.replicas
+        request, mutation = self._begin_write(place, offset, fence, sync, also)
+        await self._write(place, request, buffers, mutation, None)
+
+    def start_write(
+        self,
+        place: ChunkPlace,
+        offset: int,
+        buffers: Sequence[Buffer],
+        fence: int,
+        also: Sequence[tuple[int, int]],
+        done: Callable[[Rest | None], None],
+    ) -> bool:
+        """A write with ``sync``, without a task: see ``ChunkServers``."""
+        peer = self._connections.now(place.replicas[0]) if place.replicas else None
+        if peer is None:
+            return False
+        request, mutation = self._begin_write(place, offset, fence, True, also)
+
+        def landed(outcome: Written | TideError, _: memoryview) -> None:
+            if isinstance(outcome, TideError):
+                done(partial(self._write, place, request, buffers, mutation, outcome))
+            else:
+                self._local.changing(place.handle)
+                done(None)
+
+        self._metaservers.counters.asks(request)
+        peer.post(
+            request, payload=buffers, mutation=mutation, timeout_ms=WRITE_TIMEOUT_MS, done=landed
+        )
+        return True
+
+    def _begin_write(
+        self,
+        place: ChunkPlace,
+        offset: int,
+        fence: int,
+        sync: bool,
+        also: Sequence[tuple[int, int]],
+    ) -> tuple[WriteChunk, Mutation]:
         request = WriteChunk(
             place.handle,
             place.version,
             offset,
             place.fresh,
             0,
-            chain,
+            place.replicas[1:],
             fence,
             sync,
             tuple(also),
             self._capability(place.handle, write=True),
         )
         self._sequence += 1
-        mutation = Mutation(self._metaservers.session, 0, self._sequence)
         self._local.changing(place.handle)
+        return request, Mutation(self._metaservers.session, 0, self._sequence)
+
+    async def _write(
+        self,
+        place: ChunkPlace,
+        request: WriteChunk,
+        buffers: Sequence[Buffer],
+        mutation: Mutation,
+        failure: TideError | None,
+    ) -> None:
+        """``failure``: of the first attempt, if there was one."""
         try:
-            await self._exchange(primary, request, buffers, mutation, timeout_ms=WRITE_TIMEOUT_MS)
+            await self._exchange(
+                *(place.replicas[0], request, buffers, mutation),
+                timeout_ms=WRITE_TIMEOUT_MS,
+                failure=failure,
+            )
         except TideError as error:
             failed = failed_servers(place, error)
             self._refuse_if_final(place, error)
@@ -334,12 +388,21 @@ class ChunkClient:
         *,
         timeout_ms: int,
         broken_max: int = 1,
+        failure: TideError | None = None,
     ) -> tuple[R, memoryview]:
         """The reply and its payload. Sent again when the connection broke, and while the server is
-        BUSY, up to a limit: then the caller may try other replicas."""
+        BUSY, up to a limit: then the caller may try other replicas. ``failure``: of the first
+        attempt, if there was one."""
         backoff = Backoff(self._ports.randomness, max_ms=BACKOFF_MAX_MS)
         broken = busy = 0
         while True:
+            if failure is not None:
+                broken += failure.code is Code.DISCONNECTED
+                busy += failure.code is Code.BUSY
+                is_passing = failure.code in (Code.DISCONNECTED, Code.BUSY)
+                if not is_passing or broken > broken_max or busy > BUSY_TRIES:
+                    raise failure
+                await trio.sleep(backoff.next_ms(failure.delay_ms) / 1000)
             peer = await self._connections.to(replica)
             try:
                 self._metaservers.counters.asks(request)
@@ -347,13 +410,7 @@ class ChunkClient:
                     request, payload=buffers, mutation=mutation, timeout_ms=timeout_ms
                 )
             except TideError as error:
-                broken += error.code is Code.DISCONNECTED
-                busy += error.code is Code.BUSY
-                if error.code not in (Code.DISCONNECTED, Code.BUSY):
-                    raise
-                if broken > broken_max or busy > BUSY_TRIES:
-                    raise
-                await trio.sleep(backoff.next_ms(error.delay_ms) / 1000)
+                failure = error
 
 
 def _exactly(length: int, data: memoryview) -> list[Buffer]:
@@ -362,10 +419,6 @@ def _exactly(length: int, data: memoryview) -> list[Buffer]:
         raise TideError(Code.MALFORMED, f"{len(data)} bytes in reply to a read of {length}")
     missing = length - len(data)
     return [data, bytes(missing)] if missing else [data]
-
-
-def _ignore_cancellation() -> None:
-    """The caller of a read has given up: the reply will be ignored."""
 
 
 _HEXADECIMAL = re.compile(r"\b[0-9a-f]{1,16}\b")

@@ -24,13 +24,17 @@ Listener = Callable[[Any], None]
 """Called with the result, an exception, or an awaitable if the result takes longer."""
 
 
+def _nothing() -> None:
+    """It is resolved, or its cancellation concerns nobody."""
+
+
 class Future(Generic[T]):
     """A result that is not there yet. It has one listener: a callback, or the task that awaits
     it."""
 
     __slots__ = ("_at_end", "_cancelled", "_listener", "_outcome", "_resolved", "_steps")
 
-    def __init__(self, cancelled: Callable[[], None]) -> None:
+    def __init__(self, cancelled: Callable[[], None] = _nothing) -> None:
         """``cancelled`` is called when nobody waits for the result any more."""
         self._cancelled = cancelled
         self._steps: list[tuple[Callable[[Any], Any], Failed | None]] = []
@@ -120,13 +124,9 @@ class Future(Generic[T]):
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-def _nothing() -> None:
-    """It is resolved, or cancelled."""
-
-
 def resolved(answer: Callable[[], MaybeAwaitable[T]]) -> Future[T]:
     """A future that is resolved already, with the result of ``answer`` or the error it raises."""
-    future: Future[T] = Future(_nothing)
+    future: Future[T] = Future()
     try:
         outcome: Any = answer()
     except TideError as error:

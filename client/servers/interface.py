@@ -5,7 +5,7 @@ have their own. A call ends with a reply or a *final* TideError: a hard mount wa
 as long as it takes, a soft one ends with TIMED_OUT.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
 from ...fs.codec import Buffer
@@ -171,6 +171,10 @@ class MetaServers(Protocol):
         ...
 
 
+Rest = Callable[[], Awaitable[None]]
+"""Does the rest of an operation that has begun without a task."""
+
+
 class ChunkServers(Protocol):
     """The chunkservers: bytes of one chunk at a time. Offsets are within the chunk.
 
@@ -210,6 +214,23 @@ class ChunkServers(Protocol):
 
         REPLICA_FAILED after the failure was reported to the metaserver. The buffers must not change
         before this returns; after a failure, never.
+        """
+        ...
+
+    def start_write(
+        self,
+        place: ChunkPlace,
+        offset: int,
+        buffers: Sequence[Buffer],
+        fence: int,
+        also: Sequence[tuple[int, int]],
+        done: Callable[[Rest | None], None],
+    ) -> bool:
+        """As ``write`` with ``sync``, but sent before this returns, without a task. False: it would
+        have to wait, and nothing was sent.
+
+        ``done`` is called once. With None: all replicas have synced the bytes. Otherwise the first
+        attempt has failed, and the argument must be awaited: it ends as ``write`` does.
         """
         ...
 

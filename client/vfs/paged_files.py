@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable
+from functools import partial
 
 import trio
 
@@ -18,6 +19,7 @@ from ...fs.messages.meta import GetSpace, SetAttributes
 from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
+from ..file_io.synced_push import start_synced_push
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import CAPABILITY
@@ -32,6 +34,7 @@ class PagedFiles:
 
     def __init__(self, core: Core) -> None:
         self._mode = core.mode
+        self._backend = core.backend
         self._meta = core.meta
         self._clock = core.clock
         self._kernel = core.kernel
@@ -188,11 +191,35 @@ class PagedFiles:
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         file = opened.file
-        if not (file.needs_flush or file.unsynced or file.sync_all):
+        pushed = file.has_deferred and start_synced_push(self._backend, self._writer.pusher, file)
+        if pushed:
+            return pushed.add_step(partial(self._after_push, opened, data_only), None)
+        if _is_synced(file):
             return self._reintegrator.flush() if self._reintegrator.is_any else None
         if data_only and self._reintegrator.is_prepared(file.inode):
             return self._sync_in_place(opened)
         return self._flush(opened, sync=True)
+
+    def _after_push(
+        self, opened: OpenFile, data_only: bool, is_synced: bool
+    ) -> MaybeAwaitable[None]:
+        """If the bytes are on stable storage, at most their Commit is left to do."""
+        if not is_synced:
+            return self._flush(opened, sync=True)
+        if data_only and self._reintegrator.is_prepared(opened.file.inode):
+            return None
+        if not self._reintegrator.is_any:
+            return self._after_batch(opened, True)
+        committed = self._reintegrator.start_flush()
+        return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
+
+    def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
+        if is_sent and _is_synced(opened.file) and not (opened.lost or opened.file.lost):
+            return None
+        return self._flush(opened, sync=True)
+
+    def _failed(self, opened: OpenFile, error: TideError) -> None:
+        opened.file.error_reported = True
 
     async def _sync_in_place(self, opened: OpenFile) -> None:
         """See `in_place_sync.py`. This is enough only if the servers are still prepared
@@ -355,3 +382,8 @@ class PagedFiles:
             await attempt(self._writer.flush(file))
         await attempt(self._reintegrator.flush())
         return failures
+
+
+def _is_synced(file: File) -> bool:
+    """Whether all its bytes are committed and on stable storage."""
+    return not (file.needs_flush or file.unsynced or file.sync_all)

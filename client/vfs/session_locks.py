@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Iterable, Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.locks import LockAnswer, LockKind, SetLock
+from ...fs.messages.locks import LockAnswer, SetLock
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
@@ -89,7 +89,7 @@ class SessionLocks:
         file = self._files.peek(inode)
         if file is None:
             return
-        token = self.manager.held.token(inode, *LockKind)
+        token = self.manager.held.token(inode)
         file.fence = max(file.fence, token) if token else 0
         file.locked_in = self.manager.session if token else None
 

@@ -1,6 +1,7 @@
 """The only chunkserver in tests of the vfs: chunks in a dict, and what goes wrong on the way."""
 
 import random
+from functools import partial
 
 import trio
 from tidefs.chunkserver.replication.write_chain import extents
@@ -77,6 +78,25 @@ class FakeChunks:
 
         trio.lowlevel.spawn_system_task(land)
         return answer
+
+    def start_write(self, place, offset, buffers, fence, also, done):
+        """Sometimes something has to be waited for first."""
+        if self.cluster.weather.random.random() < 0.3:
+            return False
+
+        async def fail(error):
+            raise error
+
+        async def land():
+            try:
+                await self.write(place, offset, buffers, fence, sync=True, also=also)
+            except TideError as error:
+                done(partial(fail, error))
+            else:
+                done(None)
+
+        trio.lowlevel.spawn_system_task(land)
+        return True
 
     async def write(self, place, offset, buffers, fence=0, *, sync=False, also=()):
         cluster, weather = self.cluster, self.cluster.weather

@@ -468,6 +468,21 @@ async def test_the_servers_know_soon(autojump_clock, cluster, on_alone):
         assert cluster.content(inode) == b"bytes"
 
 
+async def test_the_servers_know_soon_what_was_done_while_a_batch_was_sent(
+    autojump_clock, cluster, on_alone
+):
+    async with on_alone() as mount:
+        await trio.sleep(2 * WRITE_BACK_MS / 1000)
+        inode, handle = await make(mount)
+        calls(cluster)
+        while "Reintegrate" not in calls(cluster):  # noqa: ASYNC110
+            await trio.sleep(0.0001)
+        assert mount.vfs.beforehand.is_new(inode), "the batch is on its way"
+        mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), handle)
+        await trio.sleep(2 * WRITE_BACK_MS / 1000)
+        assert cluster.state.tables.inodes.require(inode).mode == 0o600
+
+
 async def test_who_looks_sees_all_that_was_done_before(autojump_clock, cluster, on_alone):
     """Never an effect before its cause: what is told is told from the beginning."""
     async with on_alone("strict", "strict") as (maker, other):

@@ -1,0 +1,110 @@
+"""The usual fsync of a database: one request pushes a few bytes and syncs them.
+
+It needs no task. The request is sent where the kernel's is read, and the kernel is answered where
+the reply is read. This is only the first attempt of the usual case: whatever is left after it is
+done by a flush (`writeback.py`).
+"""
+
+from __future__ import annotations
+
+from ...fs.errors import TideError
+from ...fs.limits import CHUNK_BYTES
+from ..cache.intervals import Range
+from ..servers.future import Future
+from ..servers.interface import Rest
+from .backend import Backend
+from .dirty_ranges import only_batch, placed
+from .file import File
+from .layout import PLACEMENT_ERRORS, Slot
+from .push import Pusher, note_written
+
+
+def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bool] | None:
+    """Push and sync the deferred bytes of a file; whether all its bytes are on stable storage then.
+    They are not committed. None: this takes more than one request, or has to wait.
+
+    It goes on if the caller gives up.
+    """
+    if not _is_ready(backend, file):
+        return None
+    ranges = only_batch(file.changes.dirty)
+    slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
+    if slot is None or slot.place.fresh:
+        return None
+    push = _SyncedPush(backend, pusher, file, slot, ranges)
+    return push.outcome if push.send() else None
+
+
+def _is_ready(backend: Backend, file: File) -> bool:
+    """Whether only dirty bytes have to be synced, and they may go to chunks that the file has."""
+    return (
+        file.inline is False
+        and not (file.failure or file.lost or file.sync_all or file.reserved)
+        and not (file.unsynced.chunks or file.changes.pushing.bytes or file.lock.locked())
+        and file.held_in == backend.meta.session
+        and backend.reintegrator.may_push(file.inode)
+    )
+
+
+class _SyncedPush:
+    """One of them. It holds the file's lock, and keeps other pushes out, as a flush does."""
+
+    __slots__ = ("_backend", "_file", "_loan", "_pusher", "_ranges", "_slot", "outcome")
+
+    def __init__(
+        self, backend: Backend, pusher: Pusher, file: File, slot: Slot, ranges: list[Range]
+    ) -> None:
+        self.outcome: Future[bool] = Future()
+        self._backend = backend
+        self._pusher = pusher
+        self._file = file
+        self._slot = slot
+        self._ranges = ranges
+        self._loan = file.lend(ranges)
+
+    def send(self) -> bool:
+        """False: nothing was sent."""
+        file, ranges = self._file, self._ranges
+        file.lock.acquire_nowait()
+        file.quiesced += 1
+        for start, end in ranges:
+            file.changes.take(start, end)
+        offset, also = placed(ranges)
+        if self._backend.chunks.start_write(
+            self._slot.place, offset, self._loan.buffers, file.fence, also, self._answered
+        ):
+            return True
+        self._end(arrived=False)
+        return False
+
+    def _answered(self, rest: Rest | None) -> None:
+        if rest is None:
+            self._end(arrived=True)
+        else:
+            self._backend.nursery.start_soon(self._go_on, rest)
+
+    async def _go_on(self, rest: Rest) -> None:
+        """Any error is left to the flush, which meets it again unless it has passed."""
+        arrived = False
+        try:
+            await rest()
+            arrived = True
+        except TideError as error:
+            if error.code in PLACEMENT_ERRORS:
+                self._pusher.lose(self._file, self._slot)
+        finally:
+            self._end(arrived=arrived)
+
+    def _end(self, *, arrived: bool) -> None:
+        file, changes = self._file, self._file.changes
+        if arrived:
+            self._loan.give_back()
+            current = file.layout.writable(self._slot.place.index)
+            arrived = current is self._slot or current is None or current.is_same(self._slot)
+        if arrived:
+            note_written(file, self._slot.place)
+        for start, end in self._ranges:
+            (changes.arrived if arrived else changes.failed)(start, end)
+        file.quiesced -= 1
+        file.lock.release()
+        self.outcome.resolve(arrived and not changes.dirty.bytes)
