@@ -182,6 +182,14 @@ class MetaClient:
             raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
         await self._links.renew(link, timeout_ms)
 
+    async def relay(self, request: Request[R]) -> R:
+        """The leader's reply to a request of another process, or the error of the only attempt.
+        Nothing is sent before it, and it is no mutation of this session."""
+        link = self._links.now
+        if link is None:
+            raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
+        return await link.peer.call(request)
+
     def set_cut_off(self, cut_off: bool) -> None:
         """Whether this client works without servers: then no request waits for them."""
         self._links.set_cut_off(cut_off)
