@@ -1,8 +1,9 @@
-"""Answers commands such as ``tidefs disconnect``, for a mount that can work without servers.
+"""Answers commands such as ``tidefs disconnect`` and ``tidefs snapshot create``.
 
 They connect to a Unix socket beside the mount's status file. Only the user who has mounted can open
 it. The messages are in `fs/messages/mount.py`. Who connects gets answers only; what a command does
-to files it does through the mount, with the rights of its user.
+to files it does through the mount, with the rights of its user. ``CreateSnapshot`` is
+passed on to the leader, which that user can also ask directly.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from ...fs.messages.mount import (
     StartWalk,
     Walk,
 )
+from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
@@ -81,6 +83,7 @@ class Control:
             StartWalk: lambda request: self._walking.start(fetch=request.fetch),
             GetWalk: lambda request: self._walking.progress,
             ListMissing: self._list_missing,
+            CreateSnapshot: clients.own.meta.relay,
         }
 
     async def serve(

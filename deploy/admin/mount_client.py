@@ -47,19 +47,6 @@ class MountClient:
             raise
 
 
-def mount_of(path: str) -> tuple[str, str]:
-    """The mount point above a path, and the path within the mount, from ``/`` on."""
-    point, mount = mountinfo.find(path)
-    inside: list[str] = []
-    while mount is None and point != "/":
-        point, name = os.path.split(point)
-        inside.append(name)
-        mount = mountinfo.mount_at(point)
-    if mount is None or not mount.ours:
-        raise Failure(Exit.WRONG, f"{path} is not in a TideFS mount")
-    return point, "/" + "/".join(reversed(inside))
-
-
 def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
     """Run ``work`` with a connection to the process of the mount on ``point``; its result.
 

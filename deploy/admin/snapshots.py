@@ -1,14 +1,16 @@
 """Snapshots of directories in a mount, for ``tidefs snapshot``."""
 
+from __future__ import annotations
+
 import os
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
-
-import trio
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ...client.fuse import mountinfo
+from ...client.mount import status_file
 from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import (
     CreateSnapshot,
@@ -21,10 +23,11 @@ from ...fs.messages.volumes import ListVolumes
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
 from ..exits import Exit, Failure
-from .mount_client import mount_of
+from .mount_call import call_mount, mount_of
 from .paths import ROOT, shown
-from .session import Session, in_session
-from .target import Target
+
+if TYPE_CHECKING:
+    from .session import Session
 
 T = TypeVar("T")
 
@@ -35,10 +38,13 @@ class Place(NamedTuple):
     path: Path
     source: str
     inode: int
-    is_mounted: bool = True
+    mount: mountinfo.Mount | None = None
 
     def ask(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Ask the leader of its cluster."""
+        from .session import in_session  # noqa: PLC0415 - slow to import: see ``create``
+        from .target import Target  # noqa: PLC0415
+
         return in_session(Target(self.source), work)
 
     def within(self, name: str) -> Path:
@@ -58,7 +64,7 @@ def place_of(path: Path) -> Place:
         raise Failure(Exit.WRONG, f"{path} is not a directory: name the one that it is in")
     if is_in_snapshot(status.st_ino):
         raise Failure(Exit.WRONG, f"{path} is in a snapshot: copy it to keep it for longer")
-    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), status.st_ino)
+    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), status.st_ino, mount)
 
 
 def place_of_source(source: str) -> Place:
@@ -68,7 +74,7 @@ def place_of_source(source: str) -> Place:
         point = os.path.dirname(point)
         mount = mountinfo.mount_at(point)
     is_ours = mount is not None and mount.ours
-    return place_of(Path(source)) if is_ours else Place(Path(source), source, ROOT, False)
+    return place_of(Path(source)) if is_ours else Place(Path(source), source, ROOT)
 
 
 def new_name() -> str:
@@ -77,26 +83,35 @@ def new_name() -> str:
 
 
 def create(place: Place, name: str) -> None:
-    """Make a snapshot. It has all that programs on any mount were told is done."""
+    """Make a snapshot. It has all that programs on any mount were told is done.
+
+    The process of the mount is connected to the leader already, so it is asked first: that saves
+    most of the time of the command. If that fails for any reason, the leader is asked from here.
+    The nonce makes one snapshot of both requests.
+    """
     request = CreateSnapshot(place.inode, os.fsencode(name), RealRandomness().bytes(16))
-
-    async def work(session: Session) -> None:
-        try:
-            await session.ask(request)
-        except TideError as error:
-            if error.code is not Code.STALE_HANDLE or not place.is_mounted:
-                raise
-            await trio.to_thread.run_sync(_sync, place.path)  # the servers do not know it yet
-            await session.ask(request)
-
+    if place.mount is not None and place.mount.owner == os.geteuid():
+        with suppress(TideError):
+            call_mount(status_file.socket_of(place.mount), request)
+            return
     try:
-        place.ask(work)
+        _create_in_session(place, request)
     except TideError as error:
         if error.code is Code.EXISTS:
             raise Failure(
                 Exit.WRONG, f"{place.path} has a snapshot {name} already: choose another name"
             ) from None
         raise
+
+
+def _create_in_session(place: Place, request: CreateSnapshot) -> None:
+    try:
+        place.ask(lambda session: session.ask(request))
+    except TideError as error:
+        if error.code is not Code.STALE_HANDLE or place.mount is None:
+            raise
+        _sync(place.path)  # the servers do not know it yet
+        place.ask(lambda session: session.ask(request))
 
 
 def _sync(directory: Path) -> None:

@@ -18,7 +18,8 @@ from ...fs.messages.mount import (
     Walk,
 )
 from ...fs.process.quantities import format_size
-from ..admin.mount_client import MountClient, mount_of, with_mount
+from ..admin.mount_call import mount_of
+from ..admin.mount_client import MountClient, with_mount
 from ..console import count, say, table
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument

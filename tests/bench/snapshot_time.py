@@ -1,6 +1,6 @@
 """How long a snapshot of a large tree takes while an archive is unpacked in it.
 
-    python tests/bench/snapshot_time.py [--files 100000] [--rounds 5]
+    python tests/bench/snapshot_time.py [--files 100000] [--rounds 20]
 
 Makes a cluster on this machine (one metaserver, three chunkservers, three copies), and a tree of
 small files in it. Snapshots are made in turns by the command, and by this process in the same way,
@@ -37,7 +37,7 @@ def main() -> None:
     """Measure."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--files", type=int, default=100_000)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=20)
     options = parser.parse_args()
     with stage(3, 3) as cluster:
         work = cluster.mount() / "work"

@@ -6,11 +6,14 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
 import pytest
+from tidefs.client.mount import status_file
 from tidefs.deploy.admin import snapshots
+from tidefs.fs.errors import Code, TideError
 
 pytestmark = pytest.mark.mount
 
@@ -168,6 +171,37 @@ def test_a_directory_that_was_just_made_can_have_one(make_cluster):
         (point / str(number)).mkdir()
     snapshots.create(snapshots.place_of(point / "49"), "first")
     assert os.listdir(point / "49" / ".snapshots") == ["first"]
+
+
+def test_the_command_imports_nothing_that_takes_long(make_cluster):
+    """On a busy machine the imports of a session take longer than a second."""
+    point = make_cluster().mount()
+    command = [sys.executable, "-X", "importtime", "-m", "tidefs.deploy", "snapshot", "create"]
+    done = subprocess.run([*command, point, "first"], capture_output=True, text=True, check=True)
+    imported = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert "click" in imported
+    assert not imported & {"trio", "cryptography", "ssl", "lmdb"}
+    assert os.listdir(point / ".snapshots") == ["first"]
+
+
+def test_it_is_made_once_if_the_reply_of_the_mount_is_lost(make_cluster, monkeypatch):
+    point = make_cluster().mount()
+    call_mount, made = snapshots.call_mount, []
+
+    def lose_reply(*arguments):
+        made.append(call_mount(*arguments).name)
+        raise TideError(Code.DISCONNECTED, "the reply is lost")
+
+    monkeypatch.setattr(snapshots, "call_mount", lose_reply)
+    snapshots.create(snapshots.place_of(point), "first")
+    assert made == os.listdir(bytes(point / ".snapshots")) == [b"first"]
+
+
+def test_it_is_made_without_the_help_of_the_mount(make_cluster, snapshot):
+    point = make_cluster().mount()
+    status_file.socket_of(snapshots.place_of(point).mount).unlink()
+    snapshot("create", point, "first")
+    assert os.listdir(point / ".snapshots") == ["first"]
 
 
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):

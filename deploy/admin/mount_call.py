@@ -1,0 +1,76 @@
+"""The mount above a path, and one request to its process, for commands that must start quickly.
+
+To import trio and all that a session needs takes most of the time of a short command, and a second
+on a busy machine. So nothing here needs an event loop; `mount_client.py` is for longer talks.
+"""
+
+import os
+import socket
+import time
+from pathlib import Path
+from typing import TypeVar
+
+from ...client.fuse import mountinfo
+from ...fs.errors import Code, TideError
+from ...fs.limits import CALL_TIMEOUT_MS
+from ...fs.messages.base import Message, Request
+from ...fs.messages.hello import ANY_CLUSTER, CLIENT
+from ...fs.rpc.connection import Connection, State
+from ...fs.rpc.frames import FrameReader
+from ...fs.rpc.handshake import Identity
+from ..exits import Exit, Failure
+
+R = TypeVar("R", bound=Message)
+
+
+def mount_of(path: str) -> tuple[str, str]:
+    """The mount point above a path, and the path within the mount, from ``/`` on."""
+    point, mount = mountinfo.find(path)
+    inside: list[str] = []
+    while mount is None and point != "/":
+        point, name = os.path.split(point)
+        inside.append(name)
+        mount = mountinfo.mount_at(point)
+    if mount is None or not mount.ours:
+        raise Failure(Exit.WRONG, f"{path} is not in a TideFS mount")
+    return point, "/" + "/".join(reversed(inside))
+
+
+def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:
+    """The reply of the process that has the socket ``path``. TideError: its refusal, or
+    DISCONNECTED when it cannot be reached or is silent for ``timeout_ms``."""
+    hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
+    connection = Connection(f"unix:{path}", hello=hello, expected_role=CLIENT)
+    reader = FrameReader()
+    outcomes: list[R | TideError] = []
+    try:
+        with socket.socket(socket.AF_UNIX) as stream:
+            stream.settimeout(timeout_ms / 1000)
+            stream.connect(os.fspath(path))
+            while connection.state is State.GREETING:
+                _exchange(stream, connection, reader)
+            connection.request(
+                time.monotonic_ns(),
+                request,
+                lambda outcome, _: outcomes.append(outcome),
+                timeout_ms=timeout_ms,
+            )
+            while not outcomes:
+                _exchange(stream, connection, reader)
+    except OSError as error:
+        raise TideError(Code.DISCONNECTED, f"{path}: {error.strerror or error}") from None
+    if isinstance(outcomes[0], TideError):
+        raise outcomes[0]
+    return outcomes[0]
+
+
+def _exchange(stream: socket.socket, connection: Connection, reader: FrameReader) -> None:
+    """Send what is unsent, and process what arrives next."""
+    if connection.unsent_bytes:
+        stream.sendall(b"".join(connection.out))
+        connection.sent(connection.unsent_bytes)
+    count = stream.recv_into(reader.buffer())
+    if not count:
+        raise ConnectionError("the process has closed the connection")
+    for frame in reader.received(count):
+        connection.received(frame)
