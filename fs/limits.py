@@ -60,6 +60,7 @@ CLOCK_DRIFT_MS = 50
 READDIR_ENTRIES_MAX = 1_024
 CONFIRMED_MAX = 1_024  # inodes in one Confirm
 CONTENTS_MAX = 128  # small files in one GetContents
+STEPS_MAX = 32  # of one Compound
 NAMES_LOOKED_AT_MAX = 1_024  # by one FindNames: some milliseconds of CPU on the leader
 
 # Locks.

@@ -6,21 +6,18 @@ relative to the directory, and compared: what a path led to before, and what it 
 
 import os
 from enum import Enum
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
-from ...fs.messages.base import Message, Request
-from ...fs.messages.meta import Entry, GetAttributes, Lookup, ReadDirectory
-from ...fs.messages.names import FindNames
+from ...fs.messages.meta import GetAttributes, ReadDirectory
 from ...fs.messages.snapshots import ChangedName, ListChanges
-from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
-from .paths import Directories, RequestSender
-
-R = TypeVar("R", bound=Message)
+from ...fs.snapshot_inodes import inode_in, split
+from .many import RequestSender
+from .paths import Directories
 
 
 class What(Enum):
@@ -53,24 +50,11 @@ Tree = dict[bytes, There]
 
 
 class _Past:
-    """Asks as if a snapshot were the present, with the numbers that inodes have outside of it."""
+    """Asks about a snapshot, with the numbers that inodes have outside of it."""
 
     def __init__(self, leader_client: RequestSender, snapshot: int) -> None:
         self._leader_client = leader_client
         self._snapshot = snapshot
-
-    async def ask(self, request: Request[R]) -> R:
-        reply: R = await self._leader_client.ask(self._moved(request))
-        if isinstance(reply, Entry) and is_in_snapshot(reply.attributes.inode):
-            _, inode = split(reply.attributes.inode)
-            reply = replace(reply, attributes=replace(reply.attributes, inode=inode))
-        return reply
-
-    def _moved(self, request: Any) -> Any:
-        if isinstance(request, FindNames):
-            return replace(request, snapshot=self._snapshot)
-        assert isinstance(request, Lookup)
-        return replace(request, parent=inode_in(self._snapshot, request.parent))
 
     async def has(self, inode: int) -> bool:
         """Whether an inode was there."""
@@ -108,14 +92,16 @@ async def find_changes(
     """All changes below a directory, by path. Snapshots are named by their numbers."""
     names, inodes = await _collect(leader_client, since, until)
     past, present = _Past(leader_client, since), _Past(leader_client, until)
-    old, new = Directories(past, directory), Directories(present, directory)
+    old, new = (Directories(leader_client, directory, one) for one in (since, until))
+    was_at = await old.paths(one.directory for one in names if one.before)
+    is_at = await new.paths(one.directory for one in names if one.after)
     before: Tree = {}
     after: Tree = {}
     for one in names:
-        if one.before and (above := await old.path(one.directory)) is not None:
-            before[above + b"/" + one.name] = There(one.before, one.was_directory)
-        if one.after and (above := await new.path(one.directory)) is not None:
-            after[above + b"/" + one.name] = There(one.after, one.is_directory)
+        if one.before and one.directory in was_at:
+            before[was_at[one.directory] + b"/" + one.name] = There(one.before, one.was_directory)
+        if one.after and one.directory in is_at:
+            after[is_at[one.directory] + b"/" + one.name] = There(one.after, one.is_directory)
     known = {there.inode for there in before.values()}
     for path, there in [*after.items()]:
         if there.is_directory and there.inode not in known and await past.has(there.inode):
@@ -125,6 +111,8 @@ async def find_changes(
         made = {one.path for one in found if one.what in (What.MADE, What.CHANGED)}
         for paths in (await new.names_of(inodes)).values():
             found += [PathChange(path, What.CHANGED) for path in paths if path not in made]
+    for snapshot in (since, until):  # what is in a removed one looks as if it had not been there
+        await leader_client.ask(GetAttributes(inode_in(snapshot, directory)))
     return sorted(found, key=lambda one: (one.path, one.what.value))
 
 

@@ -5,26 +5,20 @@ Paths begin at the root of the file system.
 
 import os
 from collections.abc import Iterable
-from typing import Protocol, TypeVar
+
+from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_LOOKED_AT_MAX
-from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Lookup
 from ...fs.messages.names import FindNames, FoundName
-
-R = TypeVar("R", bound=Message)
+from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
+from .many import RequestSender, ask_each
 
 ROOT = 1
 SEARCHED_AT_ONCE = 10_000
 """A request has so many inodes at most."""
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
-
-
-class RequestSender(Protocol):
-    """Sends requests to the leader."""
-
-    async def ask(self, request: Request[R]) -> R: ...
 
 
 async def inode_at(leader_client: RequestSender, path: str) -> int:
@@ -51,7 +45,7 @@ async def paths_of(leader_client: RequestSender, inodes: Iterable[int]) -> dict[
 
 async def directory_path(leader_client: RequestSender, directory: int) -> str:
     """The path of a directory; empty when it cannot be reached from the root."""
-    found = await Directories(leader_client, ROOT).path(directory)
+    found = (await Directories(leader_client, ROOT).paths([directory])).get(directory)
     return "" if found is None else shown(found or b"/")
 
 
@@ -61,65 +55,106 @@ def shown(path: bytes) -> str:
 
 
 class Directories:
-    """The paths of directories below ``top``, which is the empty path. Each is looked up once."""
+    """The paths of directories below ``top``, which is the empty path. Each is looked up once.
 
-    def __init__(self, leader_client: RequestSender, top: int) -> None:
+    ``snapshot``: the number of the snapshot in which to look; inodes have the numbers that they
+    have outside of it.
+    """
+
+    def __init__(self, leader_client: RequestSender, top: int, snapshot: int = 0) -> None:
         self._leader_client = leader_client
-        self._paths: dict[int, bytes | None] = {top: b""}
+        self._top = top
+        self._snapshot = snapshot
+        self._names: dict[int, FoundName | None] = {top: None}
+        """The name of each directory that was looked for; None: it has none."""
 
-    async def path(self, directory: int) -> bytes | None:
-        """The path of a directory; None when it is not below the top, or does not exist."""
-        if directory not in self._paths:
-            self._paths[directory] = await self._search(directory)
-        return self._paths[directory]
+    async def paths(self, directories: Iterable[int]) -> dict[int, bytes]:
+        """The paths of those of the directories that exist, and are below the top."""
+        wanted = level = set(directories)
+        while level := {one for one in level if one not in self._names}:
+            found = await self._names_in_parents(sorted(level))
+            self._names |= dict.fromkeys(level) | {one.inode: one for one in found}
+            level = {one.directory for one in found}
+        return {one: path for one in wanted if (path := self._path(one)) is not None}
 
     async def names_of(self, inodes: Iterable[int]) -> dict[int, list[bytes]]:
         """All paths of these inodes. This goes through all names in the file system."""
+        names: list[FoundName] = []
+        for wanted in _parts(sorted(set(inodes))):
+            names += await self._find(wanted)
+        above = await self.paths(one.directory for one in names)
         found: dict[int, list[bytes]] = {}
-        wanted = sorted(set(inodes))
-        for start in range(0, len(wanted), SEARCHED_AT_ONCE):
-            for one in await self._find(wanted[start : start + SEARCHED_AT_ONCE]):
-                above = await self.path(one.directory)
-                if above is not None:
-                    found.setdefault(one.inode, []).append(above + b"/" + one.name)
+        for one in names:
+            if one.directory in above:
+                found.setdefault(one.inode, []).append(above[one.directory] + b"/" + one.name)
         return found
+
+    def _path(self, directory: int) -> bytes | None:
+        """Names that were found while directories were moved may lead in a circle."""
+        names: dict[int, bytes] = {}
+        while directory != self._top:
+            found = self._names[directory]
+            if found is None or directory in names:
+                return None
+            names[directory] = b"/" + found.name
+            directory = found.directory
+        return b"".join(reversed(names.values()))
 
     async def _find(self, wanted: list[int]) -> list[FoundName]:
         found: list[FoundName] = []
         directory, name, end = 0, b"", False
         while not end:
-            request = FindNames(wanted, directory, name, NAMES_LOOKED_AT_MAX)
+            request = FindNames(wanted, directory, name, NAMES_LOOKED_AT_MAX, self._snapshot)
             piece = await self._leader_client.ask(request)
             found += piece.found
             directory, name, end = piece.directory, piece.name, piece.end
         return found
 
-    async def _search(self, directory: int) -> bytes | None:
-        """Go up to a directory whose path is known."""
-        names: list[bytes] = []
-        at = directory
-        while at not in self._paths:
-            try:
-                parent = (await self._leader_client.ask(Lookup(at, b".."))).attributes.inode
-            except TideError as error:
-                if error.code in (Code.STALE_HANDLE, Code.NO_ENTRY):
-                    return None
-                raise
-            name = await self._name_in(parent, at)
-            if name is None:
-                return None
-            names.append(name)
-            at = parent
-        above = self._paths[at]
-        return None if above is None else b"/".join([above, *reversed(names)])
+    async def _names_in_parents(self, directories: list[int]) -> list[FoundName]:
+        """The names of directories, but for those that were moved or removed meanwhile. Each parent
+        is searched once, for all that are in it."""
+        found: list[FoundName] = []
+        searches = await self._searches(directories)
+        while searches:
+            part = _take_some(searches)
+            for search, piece in zip(part, await ask_each(self._leader_client, part), strict=True):
+                if piece is None:
+                    raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
+                found += piece.found
+                missing = sorted({*search.inodes} - {one.inode for one in piece.found})
+                if missing and piece.directory == search.directory and not piece.end:
+                    searches.append(replace(search, inodes=missing, name=piece.name))
+        return found
 
-    async def _name_in(self, parent: int, directory: int) -> bytes | None:
-        """The name of a directory in ``parent``; None when it was renamed or removed meanwhile."""
-        at, name, end = parent, b"", False
-        while at == parent and not end:
-            request = FindNames([directory], at, name, NAMES_LOOKED_AT_MAX)
-            piece = await self._leader_client.ask(request)
-            if piece.found:
-                return piece.found[0].name
-            at, name, end = piece.directory, piece.name, piece.end
-        return None
+    async def _searches(self, directories: list[int]) -> list[FindNames]:
+        """The first request for each parent: it looks at no more names than are in there."""
+        snapshot = self._snapshot
+        asked = [Lookup(inode_in(snapshot, one) if snapshot else one, b"..") for one in directories]
+        entries = await ask_each(self._leader_client, asked)
+        children: dict[int, list[int]] = {}
+        counts: dict[int, int] = {}
+        for directory, entry in zip(directories, entries, strict=True):
+            if entry is not None:
+                number = entry.attributes.inode
+                parent = split(number)[1] if is_in_snapshot(number) else number
+                children.setdefault(parent, []).append(directory)
+                counts[parent] = min(max(1, entry.attributes.size), NAMES_LOOKED_AT_MAX)
+        return [
+            FindNames(wanted, parent, b"", counts[parent], snapshot)
+            for parent, inside in children.items()
+            for wanted in _parts(inside)
+        ]
+
+
+def _parts(inodes: list[int]) -> list[list[int]]:
+    return [inodes[at : at + SEARCHED_AT_ONCE] for at in range(0, len(inodes), SEARCHED_AT_ONCE)]
+
+
+def _take_some(searches: list[FindNames]) -> list[FindNames]:
+    """Remove as many as the leader may do at once: together they are no more work than one."""
+    taken = [searches.pop()]
+    left = NAMES_LOOKED_AT_MAX - taken[0].count_max
+    while searches and searches[-1].count_max <= left:
+        taken.append(searches.pop())
+        left -= taken[-1].count_max
+    return taken

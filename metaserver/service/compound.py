@@ -11,11 +11,11 @@ import msgspec
 
 from ...fs.codec import Buffer, convert
 from ...fs.errors import Code, TideError
+from ...fs.limits import STEPS_MAX
 from ...fs.messages.base import METHODS, Message, Request
 from ...fs.messages.meta import CURRENT, Change, Compound, Compounded, Outcome, Step
 from ..state.read_requests import Answer
 
-STEPS_MAX = 32
 _INODE_FIELDS = frozenset({"inode", "parent", "new_parent"})
 _ENDS_CALL = frozenset(
     {

@@ -217,9 +217,10 @@ class Past:
         order = [
             self._scan_kept(at, epoch, prefix, after) for at, epoch in enumerate(self._later())
         ]
-        order.append(((key, len(order), value) for key, value in self._kv.scan(prefix, after)))
+        present = len(order)
+        order.append(((key, present, value) for key, value in self._kv.scan(prefix, after)))
         last = None
-        for key, _, value in heapq.merge(*order, key=lambda found: found[:2]):
+        for key, _, value in heapq.merge(*order):
             if key != last and value is not None:
                 yield key, value
             last = key

@@ -1,7 +1,6 @@
 """Queries: methods that read the state, and answer in the terms of the messages."""
 
 from collections.abc import Iterator
-from itertools import islice
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import unpack
@@ -16,7 +15,7 @@ from ...fs.limits import (
 )
 from ...fs.messages import meta
 from ...fs.messages.access import Access
-from ...fs.messages.names import FindNames, FoundName, FoundNames
+from ...fs.messages.names import FindNames, FoundNames
 from ...fs.messages.snapshots import Schedule, Snapshot
 from ...fs.messages.volumes import Volume
 from . import keys
@@ -116,18 +115,11 @@ class Queries:
 
     def find_names(self, request: FindNames) -> FoundNames:
         """The names of some inodes, among the next names of the state."""
-        wanted = frozenset(request.inodes)
-        last = (request.directory, request.name)
         if not 0 <= request.directory <= NUMBER_MAX or len(request.name) > NAME_MAX_BYTES:
             raise TideError(Code.INVALID, f"names behind one of directory {request.directory}")
-        found: list[FoundName] = []
         count = max(1, min(request.count_max, NAMES_LOOKED_AT_MAX))
-        names = self.tables.names.all(*last)
-        for directory, name, dentry in islice(names, count):
-            last = (directory, name)
-            if dentry.inode in wanted:
-                found.append(FoundName(dentry.inode, directory, name))
-        return FoundNames(found, *last, end=next(names, None) is None)
+        wanted = frozenset(request.inodes)
+        return self.tables.names.search(wanted, request.directory, request.name, count)
 
     def xattr_names(self, inode: int) -> list[bytes]:
         """The names of an inode's extended attributes, sorted."""

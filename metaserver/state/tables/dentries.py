@@ -8,12 +8,14 @@ Adding and removing a name also updates the directory's size, its link count (2,
 subdirectory), its times, and the parent of a subdirectory. The caller puts both inodes.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
+from ....fs.messages.names import FoundName, FoundNames
 from .. import keys
 from ..kv import KeyValue
 from .inodes import Inode
@@ -97,6 +99,20 @@ class Names:
         after = keys.named(keys.DENTRY, directory, name)
         for key, packed in self._kv.scan(keys.DENTRY, after):
             yield int.from_bytes(key[1:9], "big"), keys.name_in(key), Dentry(*unpack(packed))
+
+    def search(self, inodes: Container[int], directory: int, name: bytes, count: int) -> FoundNames:
+        """The names of these inodes among the ``count`` names behind the given one. Most are not
+        wanted, so as little as possible is done for each."""
+        found: list[FoundName] = []
+        key = keys.named(keys.DENTRY, directory, name)
+        rows = self._kv.scan(keys.DENTRY, key)
+        for key, packed in islice(rows, count):
+            inode = unpack(packed)[0]
+            if inode in inodes:
+                found.append(FoundName(inode, keys.first_number(key), keys.name_in(key)))
+        return FoundNames(
+            found, keys.first_number(key), keys.name_in(key), next(rows, None) is None
+        )
 
     def all_listed(self) -> Iterator[tuple[int, Listed]]:
         """Every entry of every listing."""
