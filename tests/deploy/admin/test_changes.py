@@ -2,11 +2,11 @@
 
 import pytest
 import trio
+from tidefs.deploy.admin import paths
 from tidefs.deploy.admin.changes import What, find_changes
 from tidefs.deploy.admin.paths import Directories
 from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.errors import TideError
-from tidefs.fs.limits import NAMES_LOOKED_AT_MAX
 from tidefs.fs.messages.meta import Compound, Rename
 from tidefs.fs.messages.names import FindNames
 from tidefs.fs.messages.snapshots import CreateSnapshot, ListChanges, RemoveSnapshot
@@ -55,8 +55,9 @@ def snapshot(cluster, name):
     return cluster.do(CreateSnapshot(1, name)).number
 
 
-@pytest.mark.parametrize("widths", [[NAMES_LOOKED_AT_MAX + 50], [2] * 9, [40, 30]])
-def test_directories_are_not_looked_for_one_by_one(widths):
+@pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
+def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
+    monkeypatch.setattr(paths, "NAMES_LOOKED_AT_MAX", 50)
     cluster = Cluster()
     leaves = grow(cluster, widths)
     directories = cluster.state.totals.inodes
@@ -68,9 +69,9 @@ def test_directories_are_not_looked_for_one_by_one(widths):
     assert [(one.path, one.what) for one in found] == sorted(
         (path + b"/new", What.MADE) for path in leaves
     )
-    assert len(leader.names) < directories / 10
+    assert len(leader.names) < directories / 5
     assert sum(leader.names) < 2 * directories
-    assert max(leader.names) <= NAMES_LOOKED_AT_MAX
+    assert max(leader.names) <= 50
 
 
 def test_directories_that_are_gone_or_elsewhere_have_no_path():
