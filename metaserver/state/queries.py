@@ -286,8 +286,11 @@ class Queries:
         return found is not None and found.is_mount_point
 
     def copies_in(self, volume: int) -> int:
-        """The number of copies that a volume has of each chunk."""
-        return self.tables.volumes.get(volume).copies or self.totals.replicas
+        """The number of copies that a volume has of each chunk. Snapshots may hold chunks of one
+        that is gone."""
+        volumes = self.tables.volumes
+        own = volumes.get(volume).copies if volumes.exists(volume) else 0
+        return own or self.totals.replicas
 
     def mounted_in(self, number: int) -> int:
         """The parent of a directory, 0: none. For the root of a volume: the directory that it is

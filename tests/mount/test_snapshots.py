@@ -204,6 +204,18 @@ def test_it_is_made_without_the_help_of_the_mount(make_cluster, snapshot):
     assert os.listdir(point / ".snapshots") == ["first"]
 
 
+def test_chunks_may_outlive_their_volume(make_cluster, snapshot, wait_until):
+    """A snapshot holds the chunks of all volumes."""
+    cluster = make_cluster()
+    cluster.call("volume", "create", cluster.folder, "team")
+    point = cluster.mount()
+    (point / "team" / "file").write_bytes(b"x" * MIB)
+    snapshot("create", point, "first")
+    cluster.call("volume", "remove", cluster.folder, "team", "--force")
+    wait_until(lambda: "team" not in cluster.call("volume", "list", cluster.folder).stdout)
+    cluster.call("fsck", cluster.folder)
+
+
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
     folder = make_cluster().mount() / "work"
     folder.mkdir()

@@ -61,10 +61,14 @@ class Volumes:
         found.stored_bytes = self._totals.stored_bytes - self._totals.mounted_bytes
         return found
 
+    def exists(self, number: int) -> bool:
+        """Whether there is such a volume, or it is still being removed."""
+        return number == ROOT or self._is_known(number)
+
     def require(self, number: int, *, removed: bool = False) -> VolumeRecord:
         """The volume; NO_ENTRY when there is none. A removed one counts only if ``removed`` is
         set."""
-        if not (number == ROOT or self._is_known(number)):
+        if not self.exists(number):
             raise TideError(Code.NO_ENTRY, f"volume {number}")
         volume = self.get(number)
         if volume.removed and not removed:
