@@ -150,6 +150,11 @@ class History:
         later = self.epochs[bisect_left(self.epochs, epoch) :]
         return any(self._kv.get(keys.kept(one, key)) is not None for one in later)
 
+    def earlier(self, key: bytes) -> Iterator[bytes]:
+        """What a record was at snapshots after which it was changed."""
+        kept = (self._kv.get(keys.kept(epoch, key)) for epoch in self.epochs)
+        return (value[1:] for value in kept if value)
+
     # --- chunks
 
     def is_pinned(self, handle: int) -> bool:

@@ -32,7 +32,7 @@ from .records import (
 )
 from .tables.catalog import Tables
 from .tables.chunks import INDEX_END, NO_CUT
-from .tables.inodes import Inode
+from .tables.inodes import Inode, decoded
 from .tables.volumes import described
 
 
@@ -254,12 +254,17 @@ class Queries:
         return chunk.cut
 
     def length_of_chunk(self, handle: int) -> int:
-        """How many bytes of its file are in a chunk, holes included; 0 when it is gone."""
+        """How many bytes of its file are in a chunk, holes included; 0 when it is gone. If only
+        snapshots have it, the largest size counts that the file has had in one."""
         chunk = self.tables.chunks.record(handle)
-        inode = None if chunk is None else self.tables.inodes.get(chunk.inode)
-        if chunk is None or inode is None:
+        if chunk is None:
             return 0
-        return max(0, min(inode.size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
+        versions = [self.tables.inodes.get(chunk.inode)]
+        if not self.tables.chunks.is_in_file(handle, chunk):
+            key = keys.numbered(keys.INODE, chunk.inode)
+            versions += map(decoded, self.tables.history.earlier(key))
+        size = max((one.size for one in versions if one is not None), default=0)
+        return max(0, min(size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
 
     def all_chunks(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
         """Every (handle, chunk) behind the handle ``after``, by handle.

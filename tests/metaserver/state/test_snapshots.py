@@ -285,6 +285,18 @@ def test_a_chunk_stays_as_long_as_a_snapshot_has_it(cluster):
     assert cluster.effects == [ChunksDropped([handle])]
 
 
+def test_a_chunk_that_only_a_snapshot_has_keeps_its_length(cluster):
+    """Moves and drains count with it."""
+    inode, handle = chunked(cluster)
+    cluster.do(CreateSnapshot(1, b"one"))
+    cluster.do(meta.SetAttributes(inode, size=0))
+    assert cluster.state.length_of_chunk(handle) == 9
+    cluster.do(CreateSnapshot(1, b"two"))
+    cluster.do(meta.Unlink(1, b"file"))
+    cluster.do(Reap([inode]))
+    assert cluster.state.length_of_chunk(handle) == 9
+
+
 def test_a_removed_snapshot_goes_little_by_little(cluster, monkeypatch):
     monkeypatch.setattr(chunks, "CHUNKS_DROPPED_MAX", 4)
     for number in range(10):
