@@ -30,6 +30,7 @@ from .copy_on_write import WriteCopies
 from .deletion import Deletion
 from .handles import HandleAllocator, VersionCounter
 from .locations import Chunkservers, Damage
+from .pending_cuts import PendingCuts
 from .reservations import Reservation, Reservations
 from .write_grants import Grants
 
@@ -79,6 +80,7 @@ class ChunkManager:
             versions,
             self.grants,
         ).make
+        self.cuts = PendingCuts(state, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False

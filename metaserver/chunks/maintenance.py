@@ -137,10 +137,12 @@ class Maintenance:
             await trio.lowlevel.checkpoint()
         for server in servers.all():
             self._collecting.suspect_all(server.replicas.handles - known)
+        self._chunks.cuts.all_examined.set()
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
         """Note what is to be done about a chunk."""
         servers, lacking = self._chunks.servers, self._copying.lacking
+        self._chunks.cuts.examine(handle, chunk)
         if chunk is None:
             lacking.discard(handle)
             self.moving.misplaced.discard(handle)

@@ -25,6 +25,7 @@ from ..state.effects import (
     ChunksDropped,
     ChunkserversChanged,
     Effect,
+    GrownOverCut,
     LocksGranted,
     Orphaned,
     SessionEnded,
@@ -139,6 +140,8 @@ class Leader:
                 self.sessions.orphans.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
+            elif isinstance(effect, GrownOverCut):
+                self.chunks.cuts.examine(effect.handle, self.state.chunk(effect.handle))
             elif isinstance(effect, SessionStarted):
                 self.sessions.started(effect.session)
             elif isinstance(effect, SessionEnded):

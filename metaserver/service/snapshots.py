@@ -3,7 +3,8 @@
 A client may have changes that it has not sent, under exclusive promises. So all of these
 end first, and none is given meanwhile. Then the chunkservers are told to take no more writes
 at the versions that clients have, and no new ones are granted until the snapshot is in the log.
-From then on a write to one of its chunks needs a copy.
+From then on a write to one of its chunks needs a copy. Bytes that were truncated, and that a file
+has grown over, are dropped before (`metaserver/chunks/pending_cuts.py`).
 """
 
 from __future__ import annotations
@@ -45,13 +46,16 @@ class SnapshotMaker:
     async def create(self, request: CreateSnapshot) -> Snapshot:
         """See the request."""
         self._state.precheck(request)
+        volume = self._state.volume_of(request.directory).root
         await self._chunks.wait_settled()
+        await self._chunks.cuts.carry_out(volume)  # most of them, while nobody has to wait
         async with self._coherence.no_new_claims():
             pending = self._coherence.begin(NO_SESSION, request)
             try:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
+                    await self._chunks.cuts.carry_out(volume)
                     made = await self._cut(request, pending)
                     if made is not None:
                         return made

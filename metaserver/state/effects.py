@@ -21,6 +21,12 @@ class ChunksDropped(NamedTuple):
             yield ChunksDropped(list(handles[start : start + DROPPED_AT_ONCE]))
 
 
+class GrownOverCut(NamedTuple):
+    """A file has grown over the cut of this chunk."""
+
+    handle: int
+
+
 class Orphaned(NamedTuple):
     """This inode lost its last name. The leader sends ``Reap`` when no session has it open."""
 
@@ -57,6 +63,7 @@ class ChunkserversChanged(NamedTuple):
 
 Effect: TypeAlias = (
     ChunksDropped
+    | GrownOverCut
     | Orphaned
     | SessionStarted
     | SessionEnded

@@ -230,7 +230,7 @@ class FakeChunkserver:
             assert request.sources
             self.chunks[request.handle] = FakeReplica(request.version)
         else:
-            assert isinstance(request, chunk.FetchAhead), request
+            assert isinstance(request, chunk.FetchAhead | chunk.SetWriteFloor), request
         if type(request) in self.unheard:
             raise TideError(Code.DISCONNECTED, "told to be unheard")
         incoming.reply(Done())

@@ -204,6 +204,22 @@ def test_it_is_made_without_the_help_of_the_mount(make_cluster, snapshot):
     assert os.listdir(point / ".snapshots") == ["first"]
 
 
+def test_what_was_cut_off_before_is_not_in_it(make_cluster, snapshot):
+    """The first time in a chunk of the file alone, then in one that a snapshot has."""
+    cluster = make_cluster()
+    here, there = cluster.mount("here"), cluster.mount("there")
+    with (here / "file").open("wb", buffering=0) as file:
+        file.write(b"x" * MIB)
+        os.fsync(file.fileno())
+    for kept in (200_000, 100_000):
+        os.truncate(here / "file", kept)
+        os.truncate(here / "file", MIB)
+        snapshot("create", here, kept)
+    for kept in (200_000, 100_000):
+        content = (there / ".snapshots" / str(kept) / "file").read_bytes()
+        assert (len(content), content.count(b"x")) == (MIB, kept)
+
+
 def test_chunks_may_outlive_their_volume(make_cluster, snapshot, wait_until):
     """A snapshot holds the chunks of all volumes."""
     cluster = make_cluster()

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from ....fs.replicated_limits import CHUNK_BYTES
-from ..effects import ChunksDropped, Context
+from ..effects import ChunksDropped, Context, GrownOverCut
 from ..tables.catalog import Tables
 from ..tables.inodes import Inode
 
@@ -38,12 +38,17 @@ def resize(
     inode.size = size
     if inode.chunks:
         if size > before and before // CHUNK_BYTES not in written:
-            tables.chunks.note_cut(inode.number, before)
+            _grow_over(tables, inode, before, context)
         if shrinks:
             _drop_behind(tables, inode, context)
         tables.chunks.account(inode)
     elif shrinks and inode.stored_bytes > size:
         tables.inline.set(inode, tables.inline.get(inode.number)[:size])
+
+
+def _grow_over(tables: Tables, inode: Inode, end: int, context: Context) -> None:
+    if handle := tables.chunks.note_cut(inode.number, end):
+        context.effects.append(GrownOverCut(handle))
 
 
 def _drop_behind(tables: Tables, inode: Inode, context: Context) -> None:

@@ -109,17 +109,18 @@ class Chunks:
         """Write the record of a chunk."""
         self._kv.put(keys.numbered(keys.CHUNK, handle), pack(chunk))
 
-    def note_cut(self, inode: int, size: int) -> None:
+    def note_cut(self, inode: int, size: int) -> int:
         """Note a cut: the next grant removes the bytes from ``size`` on from the chunk with that
-        offset."""
+        offset. The answer is its handle, 0: there is nothing to cut."""
         index, cut = divmod(size, CHUNK_BYTES)
         handle = self.handle_at(inode, index)
         chunk = self.record(handle)
         if chunk is None or cut == 0:
-            return
+            return 0
         if chunk.cut != NO_CUT:
             cut = min(cut, chunk.cut)
         self.put(handle, replace(chunk, cut=cut, cut_version=chunk.version))
+        return handle
 
     def doubt(self, handle: int) -> int:
         """Mark a chunk in doubt: it needs a new grant before it is read or written. The answer is
