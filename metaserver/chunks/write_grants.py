@@ -82,6 +82,7 @@ class Grants:
         self._floor = 0
         """Grants at this version or an older one are not valid any more."""
         self._paused: trio.Event | None = None
+        self._pauses = 0
         self.copy_on_write: Callable[[int], Awaitable[Grant]]
         """Makes a copy of a chunk that a snapshot has: see `copy_on_write.py`."""
 
@@ -193,14 +194,17 @@ class Grants:
     @contextmanager
     def paused(self) -> Iterator[ChunkVersion]:
         """Meanwhile no client gets a grant, and those that clients have end. The answer is a
-        version that all of these are below."""
-        resumed = self._paused = trio.Event()
+        version that all of these are below. Pauses may overlap."""
+        resumed = self._paused = trio.Event() if self._paused is None else self._paused
+        self._pauses += 1
         try:
             yield self._versions.next()
         finally:
             self._floor = self._versions.next()
-            self._paused = None
-            resumed.set()
+            self._pauses -= 1
+            if not self._pauses:
+                self._paused = None
+                resumed.set()
 
     # --- one grant of a chunk at a time ------------------------------------------------------
 

@@ -1,11 +1,13 @@
 """What a living leader does about chunks for a snapshot: chunkservers are what a test says."""
 
 import pytest
+import trio.testing
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages import chunk, meta
+from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.snapshots import CreateSnapshot
-from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver
+from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, until
 from tidefs.tests.metaserver.placing import again, refused, written_file
 
 
@@ -54,3 +56,34 @@ async def test_none_is_made_that_would_show_bytes_that_were_cut_off(server, serv
         one.failing.add(chunk.SetVersion)
     error = await refused(Code.UNAVAILABLE, client.call(CreateSnapshot(1, b"one")))
     assert f"inode {inode}" in error.detail
+
+
+async def test_no_chunk_is_granted_until_the_last_of_two_is_made(server, servers, nursery):
+    """A grant above the floor of the second one would let a client write into it."""
+    client = await server.client()
+    inode = await client.create("file")
+    held, made, places = [], [], []
+    answer = servers[0]._answer
+
+    def hold(incoming):
+        is_floor = isinstance(incoming.request, chunk.SetWriteFloor)
+        held.append(incoming) if is_floor else answer(incoming)
+
+    async def create(name):
+        made.append(await client.call(CreateSnapshot(1, name)))
+
+    async def ask_for_layout():
+        places.extend(await client.layout(inode, write=True))
+
+    servers[0]._answer = hold
+    for count, name in enumerate((b"one", b"two"), start=1):
+        nursery.start_soon(create, name)
+        await until(lambda count=count: len(held) == count)
+    held[0].reply(Done())
+    await until(lambda: made)
+    nursery.start_soon(ask_for_layout)
+    await trio.testing.wait_all_tasks_blocked()
+    await client.create("after")  # a request behind it is answered
+    assert not places
+    held[1].reply(Done())
+    await until(lambda: places)
