@@ -6,7 +6,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.check import CopiesFound
+from ...fs.messages.check import CheckCopies, CopiesFound
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, ServerStatus
 from ..admin.group_view import GroupObserver, MemberView
@@ -54,6 +54,7 @@ class Run:
     async def run(self) -> None:
         """Fill in the report. TideError: no metaserver leads, or it refuses."""
         await self._check_state()
+        await self._leader.ask(CheckCopies(0, []))  # a new leader first waits for its chunkservers
         status = await self._leader.ask(GetStatus())
         servers = [server for server in status.servers if server.role == CHUNKSERVER]
         if self._options.read:
@@ -62,10 +63,18 @@ class Run:
         if self._options.repair and (self._wrong or self._damaged):
             await self._repair()
         for server in (await self._leader.ask(GetStatus())).servers:
-            if server.role == CHUNKSERVER and server.state != "up":
-                why = "it is down, so nobody knows about its copies: start it, and check again"
-                self._skip(words.chunkserver(server.server), why)
+            if server.role == CHUNKSERVER:
+                self._skip_if_missed(server)
         await self._describe()
+
+    def _skip_if_missed(self, server: ServerStatus) -> None:
+        name = words.chunkserver(server.server)
+        asked = {*self._reading.complete, *self._reading.failed}
+        if server.state != "up":
+            why = "it is down, so nobody knows about its copies: start it, and check again"
+            self._skip(name, why)
+        elif self._options.read and server.server not in asked:
+            self._skip(f"the bytes on {name}", "it was not up when the others read: check again")
 
     def _skip(self, thing: str, reason: str) -> None:
         self._report.skipped.append(Skipped(thing, reason))

@@ -9,7 +9,11 @@ import threading
 from hashlib import sha256
 
 import pytest
+from tidefs.deploy.admin.rpc_client import run_with_client
+from tidefs.deploy.admin.target import Target
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.fsck.report import Report
+from tidefs.deploy.fsck.run import Options, Run
 from tidefs.deploy.local_cluster.processes import wait_for_end
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.limits import MIB
@@ -119,6 +123,25 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
     assert done.stderr.startswith("tidefs: ")
     cluster.up()
     wait_until(lambda: fsck(cluster)[0] == Exit.OK)
+
+
+def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until):
+    cluster = make_cluster(chunkservers=2, replicas=2)
+    kill(cluster.pids()["chunk-2"])
+    wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.folder).stdout)
+    target, report = Target(str(cluster.folder)), Report("cluster")
+
+    def start_it(text):
+        if "read all their chunks" in text:
+            cluster.up()
+            cluster.healthy()
+
+    async def check(client):
+        await Run(target.observer(client), report, Options(read=True, repair=False), start_it).run()
+
+    run_with_client(target.way, check)
+    assert report.close() == Exit.PARTLY
+    assert [target.with_names(one.thing) for one in report.skipped] == ["the bytes on chunk-2"]
 
 
 def test_there_is_no_such_cluster(stage, tidefs_command):
