@@ -181,12 +181,14 @@ class History:
         self._kv.delete(key)
         return [handle]
 
-    def kept_for(self, epoch: int, prefix: bytes, after: bytes) -> Iterator[bytes]:
-        """The keys behind ``after`` of the records that were changed between a snapshot and the
-        next one."""
+    def kept_for(
+        self, epoch: int, prefix: bytes, after: bytes
+    ) -> Iterator[tuple[bytes, int, bytes | None]]:
+        """The records behind ``after`` that were changed between a snapshot and the next one: key,
+        ``epoch``, and what it was; None: there was none."""
         begin = keys.kept(epoch, after) if after else b""
-        for key, _ in self._kv.scan(keys.kept(epoch, prefix), begin):
-            yield key[_PREFIX_BYTES:]
+        for key, value in self._kv.scan(keys.kept(epoch, prefix), begin):
+            yield key[_PREFIX_BYTES:], epoch, None if value == _ABSENT else value[1:]
 
     def kept(self) -> Iterator[tuple[int, bytes, bytes | None]]:
         """Everything that was kept: epoch, key, and the value, None: there was none."""
@@ -219,23 +221,13 @@ class Past:
         if not prefix or prefix[0] not in _KEPT:
             yield from self._kv.scan(prefix, after)
             return
-        order = [
-            self._scan_kept(at, epoch, prefix, after) for at, epoch in enumerate(self._later())
-        ]
-        present = len(order)
-        order.append(((key, present, value) for key, value in self._kv.scan(prefix, after)))
+        order = [self._history.kept_for(epoch, prefix, after) for epoch in self._later()]
+        order.append((key, keys.NUMBER_MAX, value) for key, value in self._kv.scan(prefix, after))
         last = None
         for key, _, value in heapq.merge(*order):
             if key != last and value is not None:
                 yield key, value
             last = key
-
-    def _scan_kept(
-        self, at: int, epoch: int, prefix: bytes, after: bytes
-    ) -> Iterator[tuple[bytes, int, bytes | None]]:
-        begin = keys.kept(epoch, after) if after else b""
-        for key, value in self._kv.scan(keys.kept(epoch, prefix), begin):
-            yield key[_PREFIX_BYTES:], at, None if value == _ABSENT else value[1:]
 
     def put(self, key: bytes, value: bytes) -> None:
         raise AssertionError("a snapshot is not changed")

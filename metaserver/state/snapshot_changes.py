@@ -6,7 +6,7 @@ were kept since name all that may be different, and nothing else is read.
 
 import heapq
 from collections.abc import Iterator
-from itertools import groupby
+from operator import itemgetter
 
 from ...fs.attributes import Kind
 from ...fs.codec import unpack
@@ -18,11 +18,15 @@ from .history import SnapshotRecord
 from .machine import State
 from .snapshot_reads import snapshot_with
 from .tables.dentries import Dentry
-from .tables.inodes import Inode, decoded
+from .tables.inodes import Inode
 
 _COMPARED = (keys.DENTRY, keys.INODE, keys.XATTR)
 """Bytes need no look: with them the version of an inode changes."""
 _NOTHING = Dentry(0, 0, 0)
+_FIELD = Inode.__struct_fields__.index
+_KIND = _FIELD("kind")
+_OWNED = itemgetter(*map(_FIELD, ("mode", "uid", "gid")))
+_WRITTEN = itemgetter(*map(_FIELD, ("size", "mtime_ns", "data_version")))
 
 
 def list_changes(state: State, request: ListChanges) -> Changes:
@@ -32,15 +36,15 @@ def list_changes(state: State, request: ListChanges) -> Changes:
         raise TideError(
             Code.INVALID, "these are no snapshots of one directory, the older one first"
         )
-    then, there = state.at(since).tables.kv, state.at(until).tables.kv
+    there = state.at(until).tables.kv
     names: list[ChangedName] = []
     inodes: set[int] = set()
     count, behind = 0, request.behind
-    for key in _kept_between(state, since, until, behind):
+    for key, before in _kept_between(state, since, until, behind):
         if count == NAMES_LOOKED_AT_MAX:
             return Changes(names, sorted(inodes), behind, end=False)
         count, behind = count + 1, key
-        before, after = then.get(key), there.get(key)
+        after = there.get(key)
         if before == after:
             continue
         if key[:1] == keys.DENTRY:
@@ -52,15 +56,20 @@ def list_changes(state: State, request: ListChanges) -> Changes:
 
 def _kept_between(
     state: State, since: SnapshotRecord, until: SnapshotRecord, behind: bytes
-) -> Iterator[bytes]:
-    """The keys of all records that were changed between them, in order, from ``behind`` on."""
+) -> Iterator[tuple[bytes, bytes | None]]:
+    """The keys of all records that were changed between them, in order, from ``behind`` on; each
+    with what it was at the older one."""
     history = state.tables.history
     epochs = [one for one in history.epochs if since.epoch <= one < until.epoch]
     for table in sorted(_COMPARED):
         if behind[:1] <= table:
             after = behind if behind[:1] == table else b""
             kept = (history.kept_for(epoch, table, after) for epoch in epochs)
-            yield from (key for key, _ in groupby(heapq.merge(*kept)))
+            last = None
+            for key, _, value in heapq.merge(*kept):
+                if key != last:
+                    yield key, value
+                last = key
 
 
 def _changed_name(key: bytes, before: bytes | None, after: bytes | None) -> Iterator[ChangedName]:
@@ -78,15 +87,10 @@ def _changed_name(key: bytes, before: bytes | None, after: bytes | None) -> Iter
 
 def _is_changed(before: bytes | None, after: bytes | None) -> bool:
     """Whether an inode that was there before and after has other bytes or attributes. Of a
-    directory neither its names count nor its times, which follow from them."""
+    directory neither its names count nor its times, which follow from them. Most were only read,
+    and have another access time: so this is done often, and makes no ``Inode``."""
     if before is None or after is None:
         return False
-    old, new = decoded(before), decoded(after)
-    return _seen(old) != _seen(new)
-
-
-def _seen(inode: Inode) -> tuple[object, ...]:
-    owned = inode.mode, inode.uid, inode.gid
-    if inode.kind is Kind.DIRECTORY:
-        return owned
-    return *owned, inode.size, inode.mtime_ns, inode.data_version
+    old, new = unpack(before), unpack(after)
+    is_written = _WRITTEN(old) != _WRITTEN(new) and old[_KIND] != Kind.DIRECTORY
+    return bool(is_written or _OWNED(old) != _OWNED(new))

@@ -7,7 +7,7 @@ from tidefs.deploy.admin.changes import What, find_changes
 from tidefs.deploy.admin.paths import Directories
 from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.errors import TideError
-from tidefs.fs.messages.meta import Compound, Rename
+from tidefs.fs.messages.meta import Compound, Rename, SetAttributes
 from tidefs.fs.messages.names import FindNames
 from tidefs.fs.messages.snapshots import CreateSnapshot, ListChanges, RemoveSnapshot
 from tidefs.metaserver.service.compound import Execution, parse
@@ -72,6 +72,20 @@ def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
     assert len(leader.names) < directories / 5
     assert sum(leader.names) < 2 * directories
     assert max(leader.names) <= 50
+
+
+def test_what_was_read_or_changed_back_between_other_snapshots_is_no_change():
+    cluster = Cluster()
+    read, back, changed = (cluster.file(name) for name in (b"read", b"back", b"changed"))
+    since = snapshot(cluster, b"since")
+    cluster.do(SetAttributes(read, atime_ns=5))
+    for inode in (back, changed):
+        cluster.do(SetAttributes(inode, mode=0o600))
+    snapshot(cluster, b"between")
+    cluster.do(SetAttributes(back, mode=0o644))
+    cluster.do(SetAttributes(changed, atime_ns=5))
+    found = trio.run(find_changes, Leader(cluster), 1, since, snapshot(cluster, b"until"))
+    assert [(one.path, one.what) for one in found] == [(b"/changed", What.CHANGED)]
 
 
 def test_directories_that_are_gone_or_elsewhere_have_no_path():
