@@ -149,6 +149,10 @@ class FakeFile:
         self._disk.on_sync(self._node.path)
         self._node.synced = bytes(self._node.data)
 
+    def sync_nowait(self) -> bool:
+        """This device is never that fast."""
+        return False
+
     def drop_cached(self) -> None:
         """What is in memory is what the device has."""
 
