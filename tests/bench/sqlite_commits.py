@@ -1,13 +1,16 @@
 """SQLite's transactions: each inserts one row, and is on stable storage when it returns.
 
-    python tests/bench/sqlite_commits.py FOLDER... [--count 200]
+    python tests/bench/sqlite_commits.py FOLDER... [--count 200] [--rounds 5] [--journal wal]
 
 Prints a Markdown table: commits a second in each folder, by journal mode. A transaction with a
 rollback journal takes nine locks, makes, syncs and removes the journal, and syncs the database.
+A write-ahead log grows with each of its first 1,000 pages, and is overwritten from then on. The
+folders take turns, and each figure is the median of the rounds.
 """
 
 import argparse
 import sqlite3
+import statistics
 import sys
 import tempfile
 import time
@@ -40,11 +43,17 @@ def main() -> int:
     )
     parser.add_argument("folders", nargs="+", type=Path, metavar="FOLDER")
     parser.add_argument("--count", type=int, default=200)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--journal", choices=JOURNALS, action="append")
     options = parser.parse_args()
     head = " | ".join(str(folder) for folder in options.folders)
     sys.stdout.write(f"| journal | {head} |\n|---|{'---:|' * len(options.folders)}\n")
-    for journal in JOURNALS:
-        found = [commits_per_s(folder, journal, options.count) for folder in options.folders]
+    for journal in options.journal or JOURNALS:
+        rounds = [
+            [commits_per_s(folder, journal, options.count) for folder in options.folders]
+            for _ in range(options.rounds)
+        ]
+        found = map(statistics.median, zip(*rounds, strict=True))
         sys.stdout.write(f"| {journal} | {' | '.join(f'{each:,.0f}' for each in found)} |\n")
     return 0
 
