@@ -166,7 +166,10 @@ class Writer:
 
     async def overwrite(self, file: File) -> bool:
         """Overwritten bytes are on stable storage on every replica; they are not committed yet.
-        False: this needs a ``flush``."""
+        False: this needs a ``flush``.
+
+        Nothing may be asked here that the modification log precedes, such as which chunks the file
+        has: to send the log takes the file's lock."""
         file.syncing += 1
         try:
             async with file.lock, Quiesced(file):
@@ -174,6 +177,8 @@ class Writer:
                     return False
                 before = file.changes.redone
                 await self.push_all(file)
+                if file.sync_all:
+                    return False
                 await self._syncer.sync(file)
                 return file.changes.redone == before and not file.reserved
         except TideError as error:

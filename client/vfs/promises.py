@@ -14,7 +14,7 @@ from contextlib import suppress
 import trio
 
 from ...fs.codec import Buffer
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.limits import CONFIRMED_MAX
 from ...fs.messages.meta import Content, GetAttributes, GetContent, Node
 from ...fs.messages.promises import Claim, Confirm, Nodes
@@ -83,9 +83,15 @@ class Promises:
     async def claim_again(self, file: File) -> None:
         """As ``claim``, for bytes that were written under an exclusive promise. That promise lasts
         until its recall is answered. A new one would come only after those who wait for that
-        answer."""
-        if file.inode not in self.unanswered:
-            await self.claim(file)
+        answer.
+
+        The caller holds the file's lock. So with deferred writes it cannot get a new promise, which
+        comes only when they were sent: SESSION_EXPIRED."""
+        if file.inode in self.unanswered:
+            return
+        if file.has_deferred and not self._attributes.claimed(file.inode):
+            raise TideError(Code.SESSION_EXPIRED, f"inode {file.inode} is not held exclusively")
+        await self.claim(file)
 
     async def ask(self, inode: int, request: GetAttributes | Claim) -> None:
         """Ask once. While another client changes the inode, nothing is promised."""

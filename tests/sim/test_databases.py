@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import trio
+from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.modlog import reintegrate
 from tidefs.tests.depth import deep
 
@@ -173,5 +174,55 @@ def test_its_mount_is_cut_off_for_longer_than_its_session() -> None:
             await mine.fsync()
         assert (await pages(mine))[:2] == [4, 9]
         assert (await pages(await other.open(PATH)))[:2] == [4, 9]
+
+    play(scene)
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+def test_two_mounts_take_turns(mode: str, monkeypatch: Any) -> None:
+    """What the other one has written may not be synced, so an fdatasync must ask for all chunks."""
+    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)
+
+    async def scene(stage: Stage) -> None:
+        user = await stage.mount("c0")
+        mine = await user.create(PATH, 0o644)
+        await overwritten(user, mine)
+        theirs = await (await stage.mount("c1", mode)).open(PATH)
+        await theirs.write(PAGE_BYTES, page(7))
+        await theirs.close()
+        await mine.read(0, PAGE_BYTES)
+        with trio.fail_after(5):
+            for number in (8, 9):
+                await mine.write(2 * PAGE_BYTES, page(number))
+                await mine.fdatasync()
+        for server in stage.cluster.servers():
+            lose_power(server)
+        assert (await pages(await (await stage.mount("c2")).open(PATH)))[:3] == [4, 7, 9]
+
+    play(scene)
+
+
+def test_its_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
+    """To write the pages again it needs a new claim, which comes only after its log was sent."""
+    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 10**6)  # all this happens before it is due
+    many = 2 * WRITE_RANGES_MAX + 2
+
+    async def scene(stage: Stage) -> None:
+        user = await stage.mount("c0")
+        mine = await user.create(PATH, 0o644)
+        await overwritten(user, mine)
+        for at in range(0, many, 2):  # more than one request takes
+            await mine.write(at, b"\1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(mine.fdatasync)
+            with stage.kept_back("c0", "m1"), stage.kept_back("m1", "c0"):
+                await stage.seen("c0>s1", "WriteChunk")
+                with stage.kept_back("c0", "s1"):
+                    await stage.seen("c0>s1 held", "SyncChunk")
+                    await trio.sleep(40)
+        assert (await (await (await stage.mount("c1")).open(PATH)).read(0, many))[::2] == (
+            b"\1" * (many // 2)
+        )
 
     play(scene)
