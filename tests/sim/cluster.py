@@ -47,6 +47,8 @@ nothing to do with each other."""
 
 START_AGAIN_S = 1.0
 DISK_LATENCY_S = 0.0005
+FAST_DISKS_EVERY = 4
+"""With one seed in so many, disks take no time: then logs and journals are synced in place."""
 ENDED = (Exception, KilledError)
 """What a dying process may end with."""
 
@@ -247,7 +249,8 @@ class Server(Process):
 
     def _new_disk(self) -> CrashDisk:
         seed = f"{self.cluster.seed} {self.host} disk"
-        return CrashDisk(SimulatedRandomness(seed), latency_s=DISK_LATENCY_S)
+        latency_s = DISK_LATENCY_S if self.cluster.seed % FAST_DISKS_EVERY else 0
+        return CrashDisk(SimulatedRandomness(seed), latency_s=latency_s)
 
     def chunks(self) -> set[int]:
         """The handles of all chunks held."""
