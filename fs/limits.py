@@ -175,6 +175,7 @@ CLONE_CHUNKS_MAX = 16  # in one copy_file_range, which then returns a short coun
 CLONES_IN_FLIGHT_MAX = 4
 READ_AHEAD_BYTES = 4 * MIB
 PUSHES_IN_FLIGHT_MAX = 8
+DIRECT_MAX_BYTES = 64 * KIB  # a larger write takes the chain also when it is to be synced
 WRITE_BEHIND_AGE_MS = 5_000
 ATTRIBUTES_CACHED_MAX = 65_536
 NAMES_CACHED_MAX = 131_072

@@ -26,6 +26,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.limits import (
     BACKOFF_MAX_MS,
     CALL_TIMEOUT_MS,
+    DIRECT_MAX_BYTES,
     FRAME_PAYLOAD_MAX_BYTES,
     READ_HEDGE_MS,
     SYNC_TIMEOUT_MS,
@@ -49,6 +50,7 @@ from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.happy_eyeballs import AllFailedError, first_success
 from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
+from .direct_write import Failures, Replies, Serials
 from .future import Future, resolved
 from .interface import MetaServers, Rest
 from .local_chunks import LocalChunks
@@ -80,6 +82,7 @@ class ChunkClient:
         self._capabilities: dict[tuple[int, bool], bytes] = {}
         """By chunk, and whether it may be written."""
         self._local = LocalChunks(ports.disk)
+        self._serials = Serials()
 
     def learn(self, layout: Layout, *, write: bool) -> None:
         """Keep the capabilities in a layout. Those that are forgotten come with the next one."""
@@ -212,7 +215,8 @@ class ChunkClient:
         storage."""
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
-        request, mutation = self._begin_write(place, offset, fence, sync, also)
+        self._serials.forget(place.handle)
+        request, mutation = self._begin_write(place, offset, fence, sync, also, 0)
         await self._write(place, request, buffers, mutation, None)
 
     def start_write(
@@ -225,15 +229,24 @@ class ChunkClient:
         done: Callable[[Rest | None], None],
     ) -> bool:
         """A write with ``sync``, without a task: see ``ChunkServers``."""
+        serial = self._serials.next(place)
+        if serial and len(place.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
+            peers = self._connections.all_now(place.replicas)
+            if peers is not None:
+                request, mutation = self._begin_write(place, offset, fence, True, also, serial)
+                self._start_direct(place, peers, request, buffers, mutation, done)
+                return True
         peer = self._connections.now(place.replicas[0]) if place.replicas else None
         if peer is None:
             return False
-        request, mutation = self._begin_write(place, offset, fence, True, also)
+        request, mutation = self._begin_write(place, offset, fence, True, also, 0)
 
         def landed(outcome: Written | TideError, _: memoryview) -> None:
             if isinstance(outcome, TideError):
+                self._serials.forget(place.handle)
                 done(partial(self._write, place, request, buffers, mutation, outcome))
             else:
+                self._serials.written(place, outcome.serial)
                 self._local.changing(place.handle)
                 done(None)
 
@@ -243,6 +256,68 @@ class ChunkClient:
         )
         return True
 
+    def _start_direct(
+        self,
+        place: ChunkPlace,
+        peers: Sequence[Peer],
+        request: WriteChunk,
+        buffers: Sequence[Buffer],
+        mutation: Mutation,
+        done: Callable[[Rest | None], None],
+    ) -> None:
+        """See `direct_write.py`. It counts as one round trip."""
+
+        def landed(failures: Failures) -> None:
+            self._local.changing(place.handle)
+            if failures:
+                self._serials.forget(place.handle)
+                done(partial(self._finish_direct, place, request, buffers, mutation, failures))
+            else:
+                self._serials.written(place, request.serial)
+                done(None)
+
+        self._metaservers.counters.asks(request)
+        take = Replies(len(peers), landed).take
+        for replica, peer in zip(place.replicas, peers, strict=True):
+            peer.post(
+                request,
+                payload=buffers,
+                mutation=mutation,
+                timeout_ms=CALL_TIMEOUT_MS,
+                done=partial(take, replica),
+            )
+
+    async def _finish_direct(
+        self,
+        place: ChunkPlace,
+        request: WriteChunk,
+        buffers: Sequence[Buffer],
+        mutation: Mutation,
+        failures: Failures,
+    ) -> None:
+        """These replicas have not taken the write at the first attempt."""
+        failed: dict[int, TideError] = {}
+        try:
+            for replica, failure in failures:
+                try:
+                    await self._exchange(
+                        *(replica, request, buffers, mutation),
+                        timeout_ms=CALL_TIMEOUT_MS,
+                        failure=failure,
+                    )
+                except TideError as error:
+                    failed[replica.server] = error
+        finally:
+            self._local.changing(place.handle)
+        if len(failed) == len(place.replicas):
+            if all(error.code is Code.OUT_OF_ORDER for error in failed.values()):
+                offset, fence, also = request.offset, request.fence, request.also
+                await self.write(place, offset, buffers, fence, sync=True, also=also)
+                return
+            self._refuse_if_final(place, failed[place.replicas[0].server])
+        if failed:
+            await self._report(place, "write", failed)
+
     def _begin_write(
         self,
         place: ChunkPlace,
@@ -250,18 +325,20 @@ class ChunkClient:
         fence: int,
         sync: bool,
         also: Sequence[tuple[int, int]],
+        serial: int,
     ) -> tuple[WriteChunk, Mutation]:
+        """``serial`` 0: the write is for the primary."""
         request = WriteChunk(
             place.handle,
             place.version,
             offset,
             place.fresh,
-            0,
-            place.replicas[1:],
+            serial,
+            [] if serial else place.replicas[1:],
             fence,
             sync,
             tuple(also),
-            self._capability(place.handle, write=True),
+            self._capabilities.get((place.handle, True), b""),
         )
         self._sequence += 1
         self._local.changing(place.handle)

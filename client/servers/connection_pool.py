@@ -1,6 +1,7 @@
 """Connections to chunkservers: one to each, made when it is first needed."""
 
 import logging
+from collections.abc import Sequence
 
 import trio
 
@@ -52,15 +53,25 @@ class Connections:
         peer = self._peers.get(place.server)
         return None if peer is None or peer.closed else peer
 
+    def all_now(self, places: Sequence[ServerPlace]) -> list[Peer] | None:
+        """The connections, if all are open. Otherwise the first missing one is opened for the next
+        time, unless that has failed before."""
+        peers = []
+        for place in places:
+            peer = self.now(place)
+            if peer is None:
+                if place.server not in self._troubles:
+                    self._attempt(place)
+                return None
+            peers.append(peer)
+        return peers
+
     async def to(self, place: ServerPlace) -> Peer:
         """An open connection; DISCONNECTED says why each address of the server failed."""
         peer = self.now(place)
         if peer is not None:
             return peer
-        attempt = self._attempts.get(place.server)
-        if attempt is None:
-            attempt = self._attempts[place.server] = _Attempt()
-            self._nursery.start_soon(self._try, place, attempt)
+        attempt = self._attempt(place)
         await attempt.done.wait()
         if isinstance(attempt.outcome, TideError):
             raise TideError(attempt.outcome.code, attempt.outcome.detail)
@@ -72,6 +83,14 @@ class Connections:
         for peer in self._peers.values():
             peer.close("the client ends")
         self._peers.clear()
+
+    def _attempt(self, place: ServerPlace) -> _Attempt:
+        """The present attempt to connect, or a new one."""
+        attempt = self._attempts.get(place.server)
+        if attempt is None:
+            attempt = self._attempts[place.server] = _Attempt()
+            self._nursery.start_soon(self._try, place, attempt)
+        return attempt
 
     async def _try(self, place: ServerPlace, attempt: _Attempt) -> None:
         attempt.outcome = TideError(Code.DISCONNECTED, "the client ends")

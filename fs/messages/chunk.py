@@ -5,7 +5,8 @@ The primary assigns the next serial number, forwards the write to the next serve
 writes the bytes itself, and so on. The acknowledgements return the same way. A replica takes a
 write only at its own version, and only with the serial number that follows its last one. The data
 flow is that of GFS, section 3.2. A small write that is to be synced has a chain of its own to each
-replica, and the serial numbers keep the order there, too.
+replica, and the serial numbers keep the order there, too. A client that knows the next number may
+send it to each replica itself (`client/servers/direct_write.py`).
 
 ``capability`` in a request of a client: the one that came with the layout (NO_CAPABILITY).
 """
@@ -49,7 +50,7 @@ class Written(Message):
 @method(0x0202)
 class WriteChunk(Request[Written]):
     """Payload: the bytes for ``offset``, followed by those for more ranges, ``also``: (offset,
-    length) of each. ``serial`` 0: from a client, to the primary.
+    length) of each. ``serial`` 0: to the primary, which assigns the number.
 
     ``create``: the chunk is new; create it if it does not exist. ``fence`` is the highest fencing
     token of the locks that the session of the writer holds on the file (0: none). FENCED: this
