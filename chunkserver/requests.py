@@ -108,21 +108,18 @@ class Service:
         unread = self._store.table.unindexed
         if unread and not unread.isdisjoint(_handles_of(incoming.request)):
             return self._dispatch_when_indexed(incoming)
-        return self._dispatch(incoming)
+        return self._handlers.get(type(incoming.request), self._from_leader)(incoming)
 
     async def _dispatch_when_indexed(self, incoming: Incoming) -> None:
         """Read the headers of the chunks that the request names, then dispatch it."""
         for handle in _handles_of(incoming.request):
             await self._store.inventory.load(ChunkHandle(handle))
-        answer = self._dispatch(incoming)
+        answer = self._handlers.get(type(incoming.request), self._from_leader)(incoming)
         if answer is not None:
             await answer
 
-    def _dispatch(self, incoming: Incoming) -> Awaitable[None] | None:
+    def _from_leader(self, incoming: Incoming) -> Awaitable[None] | None:
         kind = type(incoming.request)
-        answer = self._handlers.get(kind)
-        if answer is not None:
-            return answer(incoming)
         if kind not in self._leader_handlers:
             raise TideError(Code.UNKNOWN_METHOD, kind.__name__)
         if incoming.peer.remote.role != METASERVER:

@@ -1,5 +1,6 @@
 """WriteChunk: chain replication. Each write passes from replica to replica, in one order per chunk.
-A small synced one goes from the primary to all others (``routes.py``).
+A small synced one goes from the primary to all others (``routes.py``), or comes from the client
+with its number and without a chain.
 
 When a write arrives, the server decides without waiting: is it a repetition, is it in order, is
 there room? Then it forwards the write to the next replica and writes the bytes here; no later write
@@ -12,11 +13,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeAlias
 
+import msgspec
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
-from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, KIB
+from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import WriteChunk, Written
 from ...fs.messages.places import ServerPlace
@@ -27,70 +29,68 @@ from .peers import PeerPool
 from .routes import Routes
 from .write_order import ReplyCache, WriteOrder
 
-DIRECT_MAX_BYTES = 64 * KIB
-"""A larger write takes the chain also when it is to be synced."""
-
 Extent: TypeAlias = tuple[int, memoryview]
 """An offset in the chunk, and the bytes for it."""
 
 
-class _Write:
+class _Write(msgspec.Struct, eq=False):
     """One write in progress: what is left to do, who waits for the reply, and how it ended."""
 
-    __slots__ = (
-        *("data", "failed", "failure", "left", "needed", "parts", "reason", "request", "serial"),
-        *("under_way", "waiting"),
-    )
+    server: int
+    """This one."""
+    request: WriteChunk
+    data: memoryview
+    serial: int
+    waiting: list[Incoming]
+    done: int = 0
+    """How many of its extents are written on this server."""
+    needed: int = 0
+    """The journal record that must be synced before the write is acknowledged."""
+    parts: int = 1
+    under_way: int = 0
+    """How many servers have been sent the write and have not answered."""
+    failed: tuple[int, ...] = ()
+    """The servers of the chain that failed."""
+    reason: str = ""
+    failure: TideError | None = None
+    """Of the local write."""
 
-    def __init__(self, incoming: Incoming, request: WriteChunk, serial: int) -> None:
-        self.request = request
-        self.data = incoming.payload
-        self.left = extents(request, self.data)  # not yet written on this server
-        self.serial = serial
-        self.needed = 0  # the journal record that must be synced before the write is acknowledged
-        self.waiting = [incoming]
-        self.parts = 1
-        self.under_way = 0  # how many servers have been sent the write and have not answered
-        self.failed: list[int] = []  # the servers of the chain that failed
-        self.reason = ""
-        self.failure: TideError | None = None  # of the local write
+    def done_here(self, failure: TideError | None) -> None:
+        """The local write is done, or has failed."""
+        self.failure = failure
+        self.part_done()
 
-    def part_done(self, server: int) -> None:
+    def part_done(self) -> None:
         """The local write or the rest of the chain is done. After both, everybody gets a reply."""
         self.parts -= 1
         if not self.parts:
-            if self.failed and self.failure is not None:
-                self.failed_at([server], str(self.failure))
             self.data = EMPTY
-            self.left.clear()
-            waiting, self.waiting = self.waiting, []
-            for incoming in waiting:
+            for incoming in self.waiting:
                 self.answer(incoming)
+            self.waiting.clear()
 
     def answer(self, incoming: Incoming) -> None:
         """Reply to one request, now or when the write is done."""
         if self.parts:
             self.waiting.append(incoming)
-            return
-        error = self.error()
-        if error is None:
-            incoming.reply(Written(self.serial))
+        elif self.failed:
+            incoming.fail(self._error())
+        elif self.failure is not None:
+            incoming.fail(self.failure)
         else:
-            incoming.fail(error)
+            incoming.reply(Written(self.serial))
 
-    def error(self) -> TideError | None:
-        """How the write failed; None: it did not.
-
-        The error names all servers of the chain that failed: each replica passes the names on.
-        """
-        if not self.failed:
-            return self.failure
-        names = ",".join(server_name(ServerId(server)) for server in self.failed)
-        return TideError(Code.REPLICA_FAILED, f"{self.reason}: {names}")
+    def _error(self) -> TideError:
+        """It names all servers of the chain that failed: each replica passes the names on."""
+        failed, reason = self.failed, self.reason
+        if self.failure is not None:
+            failed, reason = (*failed, self.server), f"{reason}; {self.failure}"
+        names = ",".join(server_name(ServerId(server)) for server in failed)
+        return TideError(Code.REPLICA_FAILED, f"{reason}: {names}")
 
     def failed_at(self, servers: list[int], reason: str) -> None:
         """These servers of the chain did not store the write."""
-        self.failed += servers
+        self.failed += tuple(servers)
         self.reason = f"{self.reason}; {reason}" if self.reason else reason
 
 
@@ -121,14 +121,13 @@ class WriteChain:
         """Answer a WriteChunk, now or later; an awaitable must be awaited."""
         request = incoming.request
         assert isinstance(request, WriteChunk)
-        key = (*incoming.mutation, request.handle) if incoming.mutation is not None else None
+        data, mutation = incoming.payload, incoming.mutation
+        key = (*mutation, request.handle) if mutation is not None else None
         known = self._replies.get(key) if key is not None else None
         if known is not None:
             known.answer(incoming)
             return None
-        _check_extents(request, len(incoming.payload))
-        serial = self._admit(request, len(incoming.payload))
-        write = _Write(incoming, request, serial)
+        write = _Write(self._server, request, data, self._admit(request, len(data)), [incoming])
         if key is not None:
             self._replies.put(key, write)
         if request.chain:
@@ -139,24 +138,26 @@ class WriteChain:
 
     def _admit(self, request: WriteChunk, length: int) -> int:
         """The serial number of the write. After a TideError nothing has changed."""
-        self._check_version(request.handle, request.version)
-        self._write_order.check_fence(request.handle, request.version, request.fence)
-        version = self._store.version(request.handle)
-        if version is None:
+        handle, version = request.handle, request.version
+        if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
+            _check_extents(request, length)
+        self._check_version(handle, version)
+        if request.fence:
+            self._write_order.check_fence(handle, version, request.fence)
+        here = self._store.version(handle)
+        if here is None:
             self._admit_first(request, length)
-        elif version > request.version:
-            raise stale_version(request.handle, version, f"{request.version:x}")
-        elif version < request.version:
+        elif here > version:
+            raise stale_version(handle, here, f"{version:x}")
+        elif here < version:
             # The sender is up to date: this replica missed a grant and needs a new one.
             raise TideError(
                 Code.OUT_OF_ORDER,
-                f"chunk {request.handle:016x} has only version {version:x} here, the write is"
-                f" for {request.version:x}",
+                f"chunk {handle:016x} has only version {here:x} here, the write is for {version:x}",
             )
         else:
-            self._write_order.check(request.handle, request.version, request.serial)
             self._store.check_room(length)
-        return self._write_order.take(request.handle, request.version, request.fence)
+        return self._write_order.take(handle, version, request.serial, request.fence)
 
     def _admit_first(self, request: WriteChunk, length: int) -> None:
         if not request.create:
@@ -214,7 +215,7 @@ class WriteChain:
         write.under_way -= 1
         if not write.under_way and write.request.serial == 0:
             self._routes.end(write.request.handle)
-        write.part_done(self._server)
+        write.part_done()
 
     # --- the local write -----------------------------------------------------------------------
 
@@ -225,34 +226,34 @@ class WriteChain:
             self._queues[handle].append(write)
             return None
         try:
-            sequence = self._try_write(write)
+            is_written = self._try_write(write)
         except TideError as error:
             self._failed_here(write, error)
             return None
-        if sequence is None:
+        if not is_written:
             self._queues[handle] = deque([write])
             return self._drain_queue(handle)
-        return None if self._settle(write, sequence) else self._acknowledge(write, sequence)
+        return None if self._settle(write) else self._acknowledge(write)
 
-    def _try_write(self, write: _Write) -> int | None:
-        """Do what ``Store.write_nowait`` does, for all extents that are left."""
+    def _try_write(self, write: _Write) -> bool:
+        """``Store.write_nowait`` for all extents that are left. False: a block must be read
+        first."""
         request = write.request
-        while write.left:
-            offset, data = write.left[0]
+        for offset, data in extents(request, write.data)[write.done :]:
             needed = self._store.write_nowait(request.handle, request.version, offset, data)
             if needed is None:
-                return None
-            write.needed = max(write.needed, needed)
-            write.left.popleft()
-        return write.needed
+                return False
+            if needed:
+                write.needed = max(write.needed, needed)
+            write.done += 1
+        return True
 
     def _failed_here(self, write: _Write, error: TideError) -> None:
         """This replica missed a write: it takes no more writes at this version."""
         self._write_order.end(write.request.handle)
-        write.failure = error
-        write.part_done(self._server)
+        write.done_here(error)
 
-    def _settle(self, write: _Write, sequence: int) -> bool:
+    def _settle(self, write: _Write) -> bool:
         """Have the write acknowledged by the next sync of the journal, or at once, if that is all
         it waits for. False: ``_acknowledge`` must do it."""
         request = write.request
@@ -261,28 +262,24 @@ class WriteChain:
             if request.sync:
                 synced_by = self._store.sync_nowait(request.handle, request.version)
         except TideError as error:
-            self._acknowledged(write, error)
+            write.done_here(error)
             return True
-        if synced_by is None or self._store.checkpointer.overloaded:
+        if synced_by is None or self._store.checkpointer.is_overloaded():
             return False
-        needed = max(sequence, synced_by)
-        self._store.journal.when_synced(needed, partial(self._acknowledged, write))
+        self._store.journal.when_synced(max(write.needed, synced_by), write.done_here)
         return True
 
-    def _acknowledged(self, write: _Write, error: TideError | None) -> None:
-        write.failure = error
-        write.part_done(self._server)
-
-    async def _acknowledge(self, write: _Write, sequence: int) -> None:
+    async def _acknowledge(self, write: _Write) -> None:
         """Wait until the journal record is synced and the disk keeps up, then acknowledge."""
         try:
-            await self._store.wait_synced(sequence)
+            await self._store.wait_synced(write.needed)
             await self._store.checkpointer.wait_not_overloaded()
             if write.request.sync:
                 await self._store.sync(write.request.handle, write.request.version)
         except TideError as error:
-            write.failure = error
-        write.part_done(self._server)
+            write.done_here(error)
+        else:
+            write.done_here(None)
 
     async def _drain_queue(self, handle: int) -> None:
         """Do the queued writes to a chunk one after the other, with the reads that each needs."""
@@ -296,22 +293,22 @@ class WriteChain:
 
     async def _write_after_reads(self, write: _Write) -> None:
         try:
-            while (sequence := self._try_write(write)) is None:
-                offset, data = write.left[0]
+            while not self._try_write(write):
+                offset, data = extents(write.request, write.data)[write.done]
                 await self._store.preload(write.request.handle, offset, len(data))
         except TideError as error:
             self._failed_here(write, error)
         else:
-            if not self._settle(write, sequence):
-                self._tasks.start_soon(self._acknowledge, write, sequence)
+            if not self._settle(write):
+                self._tasks.start_soon(self._acknowledge, write)
 
 
-def extents(request: WriteChunk, payload: memoryview) -> deque[Extent]:
+def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
     """The extents of a write: which bytes of the payload belong where."""
     if not request.also:
-        return deque([(request.offset, payload)])
+        return [(request.offset, payload)]
     first = len(payload) - sum(length for _, length in request.also)
-    found, at = deque([(request.offset, payload[:first])]), first
+    found, at = [(request.offset, payload[:first])], first
     for offset, length in request.also:
         found.append((offset, payload[at : at + length]))
         at += length
@@ -320,8 +317,6 @@ def extents(request: WriteChunk, payload: memoryview) -> deque[Extent]:
 
 def _check_extents(request: WriteChunk, total: int) -> None:
     """INVALID when an extent is outside the chunk, or when they do not match the payload."""
-    if not request.also and 0 <= request.offset <= CHUNK_BYTES - total:
-        return  # the frame has limited its length
     first = total - sum(length for _, length in request.also)
     for offset, length in ((request.offset, first), *request.also):
         if not 0 <= length <= FRAME_PAYLOAD_MAX_BYTES or not 0 <= offset <= CHUNK_BYTES - length:

@@ -62,25 +62,11 @@ class WriteOrder:
         """Take no more writes: the chunk was deleted, or this replica missed a write."""
         self._chunks.pop(handle, None)
 
-    def check(self, handle: int, version: int, serial: int) -> None:
-        """OUT_OF_ORDER when ``serial`` is not the next number.
-
-        ``serial`` 0 is always accepted: this server is the primary, and assigns the number.
-        """
-        expected = self._known(handle, version).next_serial
-        if serial not in (0, expected):
-            raise TideError(
-                Code.OUT_OF_ORDER,
-                f"chunk {handle:016x} version {version:x}: write {serial} came, {expected} is next",
-            )
-
     def check_fence(self, handle: int, version: int, fence: int) -> None:
         """FENCED when a write at ``version`` has a lower token than an earlier write.
 
         The error detail ends with the highest token.
         """
-        if not fence:
-            return
         order = self._chunks.get(handle, _NONE)
         seen = order.fence if version <= order.version else 0
         if version < order.version:
@@ -91,14 +77,12 @@ class WriteOrder:
                 f"chunk {handle:016x}: a write with token {fence} came after one with: {seen}",
             )
 
-    def take(self, handle: int, version: int, fence: int = 0) -> int:
-        """Count one write and return its serial number."""
-        order = self._known(handle, version)
-        order.next_serial += 1
-        order.fence = max(order.fence, fence)
-        return order.next_serial - 1
+    def take(self, handle: int, version: int, serial: int, fence: int = 0) -> int:
+        """Count one write and return its serial number. OUT_OF_ORDER when ``serial`` is not the
+        next number.
 
-    def _known(self, handle: int, version: int) -> _ChunkOrder:
+        ``serial`` 0 is always accepted: this server is the primary, and assigns the number.
+        """
         order = self._chunks.get(handle)
         if order is None or order.version != version:
             raise TideError(
@@ -107,7 +91,16 @@ class WriteOrder:
                 " writes came before; it waits for a new grant",
             )
         self._chunks.move_to_end(handle)
-        return order
+        expected = order.next_serial
+        if serial and serial != expected:
+            raise TideError(
+                Code.OUT_OF_ORDER,
+                f"chunk {handle:016x} version {version:x}: write {serial} came, {expected} is next",
+            )
+        order.next_serial += 1
+        if fence:
+            order.fence = max(order.fence, fence)
+        return expected
 
 
 class ReplyCache(Generic[T]):
@@ -116,17 +109,11 @@ class ReplyCache(Generic[T]):
     def __init__(self, count_max: int = ANSWERS_MAX) -> None:
         self._replies: OrderedDict[tuple[int, ...], T] = OrderedDict()
         self._count_max = count_max
-
-    def get(self, key: tuple[int, ...]) -> T | None:
-        """The entry for ``key``; None when there is none (any more)."""
-        return self._replies.get(key)
+        self.get = self._replies.get
+        """The entry for a key; None when there is none (any more)."""
 
     def put(self, key: tuple[int, ...], answer: T) -> None:
         """Add an entry, and drop the oldest when there are too many."""
         self._replies[key] = answer
         if len(self._replies) > self._count_max:
             self._replies.popitem(last=False)
-
-    def drop(self, key: tuple[int, ...]) -> None:
-        """Remove an entry: the request had no effect, and may be repeated as a new one."""
-        self._replies.pop(key, None)

@@ -197,11 +197,6 @@ class Chunk:
     def __exit__(self, *_: object) -> None:
         self.users -= 1
 
-    @property
-    def stored_bytes(self) -> int:
-        """About how much space it uses."""
-        return min(self.blocks * BLOCK_BYTES, self.length)
-
     # --- reading -------------------------------------------------------------------------------
 
     def read_nowait(self, file: File, offset: int, length: int) -> Buffer | None:
@@ -309,14 +304,16 @@ class Chunk:
         in_place = [(a, b) for a, b in ((offset, start), (stop, end)) if a < b]
         return WritePlan(offset, data, first, sums, (start, stop), recorded, in_place)
 
-    def is_synced(self, block: int) -> bool:
-        """Whether a block is in that state. A write to a part of it needs no plan: ``patched``,
-        one record, and ``patch_done``."""
-        return (
-            block < len(self.sums)
-            and self.sums[block] != 0
-            and block not in self.unsynced
-            and block not in self.syncing
+    def is_synced(self, offset: int, length: int) -> bool:
+        """Whether the one or two blocks of a range are in that state. A write to a part of them
+        needs no plan: ``patched``, one record, and ``patch_done``."""
+        first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
+        if last >= len(self.sums) or not (self.sums[first] and self.sums[last]):
+            return False
+        if not (self.unsynced or self.syncing):
+            return True
+        return self.syncing.isdisjoint((first, last)) and self.unsynced.keys().isdisjoint(
+            (first, last)
         )
 
     def patched(self, file: File, block: int, start: int, data: memoryview) -> int | None:
@@ -331,22 +328,36 @@ class Chunk:
         content[start : start + len(data)] = data
         return block_sum(content)
 
-    def patch_done(self, block: int, patch: Patch, found: int, now_ns: int) -> None:
-        """The journal has bytes for a part of a synced block, whose checksum is ``found`` then."""
-        self.record_appended(patch.sequence)
+    def patch_done(
+        self, sequence: int, parts: list[tuple[int, int, memoryview]], sums: list[int], now_ns: int
+    ) -> int:
+        """A journal record has these (block, start, bytes) for synced blocks, whose checksums are
+        ``sums`` then. Returns by how much the overlay has grown."""
+        self.record_appended(sequence)
         if self.dirty_mark is None:
-            self.dirty_mark = patch.sequence
-        self._add_patch(block, patch)
-        self.sums[block] = found
-        self.length = max(self.length, block * BLOCK_BYTES + patch.start + len(patch.data))
+            self.dirty_mark = sequence
+        before = self.overlay_bytes
+        for at, (block, start, data) in enumerate(parts):
+            self._add_patch(block, Patch(sequence, start, data))
+            self.sums[block] = sums[at]
         self.generation += 1
         self.written_ns = now_ns
+        return self.overlay_bytes - before
 
     def _content(self, file: File, block: int) -> bytearray | None:
+        """All of a block, with zeros behind the end. None: it must be read from disk."""
         if not self.sum_at(block):
             return bytearray(BLOCK_BYTES)
-        found = self.read_nowait(file, block * BLOCK_BYTES, BLOCK_BYTES)
-        return None if found is None else _padded(found)
+        start, want = self.extent(block, block + 1)
+        raw = file.read_nowait(DATA_START + start, want) if want else b""
+        if raw is None or len(raw) < want:
+            return None
+        content = _padded(raw)
+        for patch in self.overlay.get(block, ()):
+            content[patch.start : patch.start + len(patch.data)] = patch.data
+        if block_sum(content) != self.sums[block]:
+            raise DamagedError(self.handle, self.version, start)
+        return content
 
     async def preload(self, file: File, block: int) -> None:
         """Read a block, so that the next write to it need not wait."""

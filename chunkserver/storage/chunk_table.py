@@ -8,8 +8,10 @@ in the journal stays active until its next checkpoint.
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple
 
+import msgspec
+
+from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import Disk, File
@@ -22,7 +24,7 @@ EVICTION_CANDIDATES = 8
 """How many are examined at most when one is to be evicted, so that it is quick if none can be."""
 
 
-class Entry(NamedTuple):
+class Entry(msgspec.Struct, frozen=True, gc=False):
     """What the index has of every chunk."""
 
     version: ChunkVersion
@@ -30,6 +32,7 @@ class Entry(NamedTuple):
     lost: int
     """As in the header; for a suspect chunk its own version."""
     stored_bytes: int
+    """About how much space it uses."""
 
 
 class OpenFiles:
@@ -45,6 +48,7 @@ class OpenFiles:
         self, disk: Disk, is_settled: Callable[[ChunkHandle], bool], count_max: int
     ) -> None:
         self.count_max = max(count_max, 2 * FILES_MAX)
+        self.are_too_many = False
         self._disk = disk
         self._is_settled = is_settled
         self._files: OrderedDict[ChunkHandle, File] = OrderedDict()
@@ -59,6 +63,7 @@ class OpenFiles:
         if file is None:
             self.close_some(EVICTION_CANDIDATES)
             file = self._files[handle] = self._disk.open(chunk_path(handle), create=create)
+            self.are_too_many = len(self._files) > self.count_max
         else:
             self._files.move_to_end(handle)
         return file
@@ -79,6 +84,7 @@ class OpenFiles:
         file = self._files.pop(handle, None)
         if file is not None:
             file.close()
+            self.are_too_many = len(self._files) > self.count_max
 
     def close_all(self) -> None:
         for handle in list(self._files):
@@ -101,17 +107,17 @@ class ChunkTable:
 
     def __init__(self, disk: Disk, files_max: int) -> None:
         self.files = OpenFiles(disk, self._is_settled, files_max)
-        self.index: dict[ChunkHandle, Entry] = {}
+        self.index: dict[int, Entry] = {}
         self.unindexed: set[ChunkHandle] = set()
         """Chunks that have a file, but whose header was not read yet."""
         self.stored_bytes = 0
-        self._active: OrderedDict[ChunkHandle, Chunk] = OrderedDict()
+        self._active: OrderedDict[int, Chunk] = OrderedDict()
 
     # --- the index -----------------------------------------------------------------------------
 
     def entry(self, handle: int) -> Entry | None:
         """The index entry of a chunk; None when there is no such chunk."""
-        return self.index.get(ChunkHandle(handle))
+        return self.index.get(handle)
 
     def add(self, handle: ChunkHandle, entry: Entry) -> None:
         """Add a chunk to the index, or replace its entry."""
@@ -130,9 +136,9 @@ class ChunkTable:
 
     def update(self, chunk: Chunk) -> None:
         """Write the current state of an active chunk to the index."""
-        entry = Entry(chunk.version, chunk.suspect, chunk.lost_until_now, chunk.stored_bytes)
-        if self.index.get(chunk.handle) != entry:
-            self.add(chunk.handle, entry)
+        lost = chunk.version if chunk.suspect else chunk.lost
+        stored_bytes = min(chunk.blocks * BLOCK_BYTES, chunk.length)
+        self.add(chunk.handle, Entry(chunk.version, chunk.suspect, lost, stored_bytes))
 
     def remove(self, handle: ChunkHandle) -> None:
         """The chunk was deleted: remove its entry and its state, and close its file."""
@@ -156,7 +162,7 @@ class ChunkTable:
 
     def get(self, handle: int) -> Chunk | None:
         """The state of a chunk, if it is active."""
-        chunk = self._active.get(ChunkHandle(handle))
+        chunk = self._active.get(handle)
         if chunk is not None:
             self._active.move_to_end(chunk.handle)
         return chunk

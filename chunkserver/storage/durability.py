@@ -19,6 +19,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
+from ...fs.rpc.wakeups import Doorbell
 from .chunk import Chunk, DamagedError
 from .chunk_format import DATA_START, chunk_folder
 from .chunk_table import ChunkTable
@@ -29,7 +30,7 @@ from .uncancelled import Jobs
 log = logging.getLogger(__name__)
 
 FLUSH_S = 5.0
-APPLY_AFTER_S = 0.1
+APPLY_AFTER_S = 0.5
 """Bytes wait so long in the overlay. Many are written at less cost each, and a page that is synced
 again and again, as in the log of a database, is written once."""
 JOURNAL_SYNC_MAX_BYTES = BLOCK_BYTES
@@ -66,7 +67,9 @@ class Checkpointer:
         self._table = table
         self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
-        self._overlay_begun = trio.Event()
+        self._overlay_begun = Doorbell()
+        self._is_timed = False
+        """Whether the overlay is applied within APPLY_AFTER_S."""
         self._wake = trio.Event()
         self._progress = trio.Event()
         self._warned: set[int] = set()
@@ -76,26 +79,26 @@ class Checkpointer:
     def overlay_grew(self, chunk: Chunk, count: int) -> None:
         """``count`` more bytes of a chunk wait until the journal is synced."""
         self._with_overlay[chunk.handle] = chunk
-        self._overlay_begun.set()
+        if not self._is_timed:
+            self._is_timed = True
+            self._overlay_begun.ring()
         self.overlay_bytes += count
         if self.overlay_bytes > OVERLAY_TARGET_BYTES:
             self.journal.request_sync()
         if self.journal.size_bytes > JOURNAL_TARGET_BYTES:
             self._wake.set()
 
-    @property
-    def overloaded(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Whether writers should wait because the disk does not keep up with them."""
-        files = self._table.files
         return (
             self.overlay_bytes > OVERLAY_MAX_BYTES
             or self.journal.size_bytes > JOURNAL_MAX_BYTES
-            or len(files) > files.count_max
+            or self._table.files.are_too_many
         )
 
     async def wait_not_overloaded(self) -> None:
         """Return as soon as the disk keeps up."""
-        while self.overloaded:
+        while self.is_overloaded():
             self._wake.set()
             self.journal.request_sync()
             await self._progress.wait()
@@ -104,7 +107,7 @@ class Checkpointer:
         while True:
             await self._overlay_begun.wait()
             await trio.sleep(APPLY_AFTER_S)
-            self._overlay_begun = trio.Event()
+            self._is_timed = False
             await self.apply_synced()
 
     async def apply_synced(self) -> None:
@@ -156,7 +159,8 @@ class Checkpointer:
     def sync_by_journal(self, chunk: Chunk) -> int | None:
         """The journal record with which everything that was written to the chunk before is on
         stable storage; None: its file must be synced."""
-        _check(chunk)
+        if chunk.deleted or chunk.failure is not None:
+            _check(chunk)
         if (chunk.unsynced and not self._by_journal(chunk)) or chunk.syncing:
             return None
         return chunk.newest_record
@@ -180,9 +184,7 @@ class Checkpointer:
                 return False
             found.append((block, content))
         for block, content in found:
-            body = write_body(
-                chunk.version, block * BLOCK_BYTES, chunk.sums[block : block + 1], [content]
-            )
+            body = write_body(chunk.version, block * BLOCK_BYTES, [chunk.sums[block]], content)
             chunk.record_appended(self.journal.append(Kind.WRITE, chunk.handle, body))
             del chunk.unsynced[block]
         return True

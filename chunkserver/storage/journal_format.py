@@ -30,7 +30,6 @@ _RECORD = struct.Struct("<4sIHHIQQQQ")
 _SEGMENT_MAGIC = b"TFjourn1"
 _SEGMENT = struct.Struct("<8s3Q")
 _WRITE = struct.Struct("<QII")
-_PATCH = struct.Struct(_WRITE.format + "Q")
 _ENTRY = struct.Struct("<IQ")
 _VERSION = struct.Struct("<QqQ")
 _NUMBER = struct.Struct("<Q")
@@ -157,17 +156,9 @@ class Write(NamedTuple):
     data: memoryview
 
 
-def write_body(
-    version: int, offset: int, sums: "array[int]", data: Sequence[Buffer]
-) -> list[Buffer]:
+def write_body(version: int, offset: int, sums: Sequence[int], data: Buffer) -> list[Buffer]:
     """The body of a WRITE record. ``data`` is written without a copy."""
-    head = _WRITE.pack(version, offset, sum(map(len, data)))
-    return [head, struct.pack(f"<{len(sums)}Q", *sums), *data]
-
-
-def patch_body(version: int, offset: int, block_sum: int, data: Buffer) -> list[Buffer]:
-    """The same for bytes within one block."""
-    return [_PATCH.pack(version, offset, len(data), block_sum), data]
+    return [struct.pack(f"{_WRITE.format}{len(sums)}Q", version, offset, len(data), *sums), data]
 
 
 def read_write(body: memoryview) -> Write:

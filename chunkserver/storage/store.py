@@ -25,7 +25,7 @@ from ...fs.messages.chunk import ChunkReport
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
-from .chunk import Chunk, DamagedError, Patch, WritePlan
+from .chunk import Chunk, DamagedError, WritePlan
 from .chunk_format import (
     CHUNKS,
     DATA_START,
@@ -48,7 +48,6 @@ from .journal_format import (
     Kind,
     Version,
     number_body,
-    patch_body,
     version_body,
     write_body,
 )
@@ -166,7 +165,7 @@ class Store:
 
     def version(self, handle: int) -> ChunkVersion | None:
         """The version of a chunk; None when there is no such chunk."""
-        entry = self.table.entry(handle)
+        entry = self.table.index.get(handle)
         return None if entry is None else entry.version
 
     def lost(self, handle: int) -> int:
@@ -248,11 +247,9 @@ class Store:
             raise chunk.failure
         if not data:
             return 0
-        block, start = divmod(offset, BLOCK_BYTES)
-        is_patch = len(data) < BLOCK_BYTES and start + len(data) <= BLOCK_BYTES
         try:
-            if is_patch and chunk.is_synced(block):
-                is_written = self._patch(chunk, block, start, data)
+            if len(data) < BLOCK_BYTES and chunk.is_synced(offset, len(data)):
+                is_written = self._patch(chunk, offset, data)
             else:
                 is_written = self._write_as_planned(chunk, offset, data)
             if not is_written:
@@ -265,20 +262,29 @@ class Store:
         needed = max(chunk.create_record, chunk.dirty_mark or 0)
         return needed if needed > self.journal.synced else 0
 
-    def _patch(self, chunk: Chunk, block: int, start: int, data: memoryview) -> bool:
-        """Write to a part of a synced block, as databases do. False: it must be read first."""
-        file, offset = self.table.files.get(chunk.handle), block * BLOCK_BYTES + start
-        found = chunk.patched(file, block, start, data)
-        if found is None:
-            return False
+    def _patch(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
+        """Write less than a block to synced blocks, as databases do. False: one must be read
+        first."""
+        file = self.table.files.get(chunk.handle)
+        block, start = divmod(offset, BLOCK_BYTES)
+        room = BLOCK_BYTES - start
+        parts = [(block, start, data[:room])]
+        if len(data) > room:
+            parts.append((block + 1, 0, data[room:]))
+        sums = []
+        for part in parts:
+            found = chunk.patched(file, *part)
+            if found is None:
+                return False
+            sums.append(found)
         if self.check_room(len(data)):
             file.allocate(DATA_START + offset, len(data))
-        body = patch_body(chunk.version, offset, found, data)
-        patch = Patch(self.journal.append(Kind.WRITE, chunk.handle, body), start, data)
-        overlay_bytes, length = chunk.overlay_bytes, chunk.length
-        chunk.patch_done(block, patch, found, self._clock.monotonic_ns())
-        self.checkpointer.overlay_grew(chunk, chunk.overlay_bytes - overlay_bytes)
-        if chunk.length != length:
+        body = write_body(chunk.version, offset, sums, data)
+        sequence = self.journal.append(Kind.WRITE, chunk.handle, body)
+        grown_bytes = chunk.patch_done(sequence, parts, sums, self._clock.monotonic_ns())
+        self.checkpointer.overlay_grew(chunk, grown_bytes)
+        if offset + len(data) > chunk.length:
+            chunk.length = offset + len(data)
             self.table.update(chunk)
         return True
 
@@ -297,7 +303,7 @@ class Store:
         sequence = 0
         if plan.journaled is not None:
             start, stop = plan.journaled
-            body = write_body(chunk.version, start, plan.recorded, [plan.part(start, stop)])
+            body = write_body(chunk.version, start, plan.recorded, plan.part(start, stop))
             sequence = self.journal.append(Kind.WRITE, chunk.handle, body)
         try:
             for start, stop in plan.in_place:
@@ -390,7 +396,8 @@ class Store:
         chunk = self.table.get(handle)
         if chunk is None:
             return None
-        chunk.check_not_lost(since)
+        if chunk.suspect or chunk.lost:
+            chunk.check_not_lost(since)
         try:
             return self.checkpointer.sync_by_journal(chunk)
         except TideError as error:

@@ -76,6 +76,7 @@ class AttributesCache:
         self._clock = clock
         self._trust = trust
         self._by_promise = trust.ground is Ground.PROMISED
+        self._by_age = trust.ground is Ground.UNTIL
         self._lease_until_ns = lease_until_ns
         self._capacity = capacity
         self._known: OrderedDict[int, Cached] = OrderedDict()
@@ -112,7 +113,7 @@ class AttributesCache:
                 known.xattrs = {}
             known.xattrs_complete = True
         known.seen_ns = known.trusted_until_ns = self._clock.monotonic_ns()
-        if self._trust.ground is Ground.UNTIL:  # a listing of thousands is faster without the call
+        if self._by_age:  # a listing of thousands is faster without the call
             unchanged_ns = self._clock.wall_ns() - max(attributes.mtime_ns, attributes.ctime_ns)
             known.trusted_until_ns += self._trust.for_age(unchanged_ns // NS_PER_MS) * NS_PER_MS
         return known
@@ -134,16 +135,15 @@ class AttributesCache:
 
     def trusted(self, inode: int) -> Cached | None:
         """The entry, if it is valid now."""
-        known = self.get(inode)
-        if known is None or not self._is_trusted(known, self._clock.monotonic_ns()):
+        known = self._known.get(inode)
+        if known is None:
             return None
-        return known
-
-    def _is_trusted(self, known: Cached, now_ns: int) -> bool:
+        self._known.move_to_end(inode)
+        now_ns = self._clock.monotonic_ns()
         if self._by_promise:
             is_promised = known.promise == self.connection and not known.changing
-            return is_promised and now_ns < self._lease_until_ns()
-        return known.trusted_until_ns > now_ns
+            return known if is_promised and now_ns < self._lease_until_ns() else None
+        return known if known.trusted_until_ns > now_ns else None
 
     def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
         """A function that tells how long the kernel may cache an entry. The kernel counts from when
@@ -193,12 +193,20 @@ class AttributesCache:
 
     def claimed(self, inode: int) -> bool:
         """Whether this client holds it exclusively: no other may cache or change it."""
-        return self.owned(inode) and self._clock.monotonic_ns() < self._lease_until_ns()
+        return self.held(inode) is not None
+
+    def held(self, inode: int) -> Cached | None:
+        """The entry, if it is ``claimed``."""
+        known = self._known.get(inode)
+        if known is None or not known.exclusive or known.promise != self.connection:
+            return None
+        return known if self._clock.monotonic_ns() < self._lease_until_ns() else None
 
     def claim_number(self, inode: int) -> int:
         """The number of its exclusive promise, 0 without one. It stays the same while the promise
         lasts."""
-        return self._known[inode].claim if self.claimed(inode) else 0
+        known = self.held(inode)
+        return 0 if known is None else known.claim
 
     def owned(self, inode: int) -> bool:
         """As ``claimed``, provided that the session has not expired."""

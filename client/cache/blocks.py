@@ -12,6 +12,8 @@ import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
+import msgspec
+
 from ...fs.codec import Buffer
 from ...fs.limits import CACHE_BLOCK_BYTES, CACHE_BYTES
 from .intervals import Range
@@ -36,28 +38,22 @@ class Block:
         self.pinned = False
 
 
-class Loan:
+class Loan(msgspec.Struct):
     """Bytes of a file that will not change until ``give_back``.
 
     After a failed send the loan is just dropped, and its buffers are never written to again: a
     frame that is still queued may refer to them.
     """
 
-    def __init__(self) -> None:
-        self.buffers: list[Buffer] = []
-        self._blocks: list[tuple[Block, bytearray]] = []
-
-    def take(self, block: Block, start: int, end: int) -> None:
-        block.lent += 1
-        self._blocks.append((block, block.buffer))
-        self.buffers.append(memoryview(block.buffer)[start:end])
+    buffers: list[Buffer]
+    blocks: list[tuple[Block, bytearray]]
 
     def give_back(self) -> None:
         self.buffers = []
-        for block, buffer in self._blocks:
+        for block, buffer in self.blocks:
             if block.buffer is buffer:
                 block.lent -= 1
-        self._blocks = []
+        self.blocks = []
 
 
 class BlockCache:
@@ -78,14 +74,14 @@ class BlockCache:
     def put(self, inode: int, offset: int, data: Buffer, *, pinned: bool) -> None:
         """Store bytes. Call it before the range is added to ``valid``: making room may evict."""
         data = memoryview(data)
-        self._make_room(len(data))
-        at = 0
-        while at < len(data):
-            index, start = divmod(offset + at, CACHE_BLOCK_BYTES)
-            end = min(CACHE_BLOCK_BYTES, start + len(data) - at)
-            block = self._block((inode, index), pinned)
-            self._writable(block, end)[start:end] = data[at : at + end - start]
-            at += end - start
+        if self.used_bytes + len(data) > self.capacity_bytes:
+            self._make_room(len(data))
+        index, start = divmod(offset, CACHE_BLOCK_BYTES)
+        while data:
+            part = data[: CACHE_BLOCK_BYTES - start]
+            end = start + len(part)
+            self._writable(self._block((inode, index), pinned), end)[start:end] = part
+            data, index, start = data[len(part) :], index + 1, 0
 
     def get(self, inode: int, start: int, end: int) -> Buffer:
         """Bytes that are all valid. The result may be a view of the cache, valid until the next
@@ -99,14 +95,13 @@ class BlockCache:
 
     def lend(self, inode: int, ranges: Iterable[Range]) -> Loan:
         """The bytes of valid ranges, one after the other, which will not change."""
-        loan = Loan()
+        loan = Loan([], [])
         for start, end in ranges:
-            at = start
-            while at < end:
-                index, begin = divmod(at, CACHE_BLOCK_BYTES)
-                stop = min(CACHE_BLOCK_BYTES, begin + end - at)
-                loan.take(self._touch((inode, index)), begin, stop)
-                at += stop - begin
+            for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
+                block, base = self._touch((inode, index)), index * CACHE_BLOCK_BYTES
+                block.lent += 1
+                loan.blocks.append((block, block.buffer))
+                loan.buffers.append(memoryview(block.buffer)[max(start - base, 0) : end - base])
         return loan
 
     def unpin(self, inode: int, index: int) -> None:

@@ -49,6 +49,13 @@ class IntervalSet:
         """The offset after the last byte; 0 when the set is empty."""
         return self._edges[-1] if self._edges else 0
 
+    def listed(self, count_max: int) -> list[Range]:
+        """All ranges; none if there are more than so many."""
+        edges = self._edges
+        if len(edges) == 2:
+            return [(edges[0], edges[1])]
+        return list(self) if len(edges) <= 2 * count_max else []
+
     def add(self, start: int, end: int) -> int:
         """Add a range; how many bytes are new."""
         if start >= end:
@@ -58,6 +65,11 @@ class IntervalSet:
             edges += start, end
             self.bytes = end - start
             return end - start
+        if edges[-2] <= start <= edges[-1]:  # it continues the last range
+            new = max(end - edges[-1], 0)
+            edges[-1] += new
+            self.bytes += new
+            return new
         low, high = bisect_left(edges, start), bisect_right(edges, end)
         if low < high:
             new = end - start - _covered(edges, low, high, start, end)

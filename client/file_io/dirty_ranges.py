@@ -136,10 +136,9 @@ def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
 
 def only_batch(ranges: IntervalSet) -> list[Range]:
     """The ranges, if they are small and one write request takes them all; otherwise none."""
-    if not 0 < ranges.bytes <= WRITE_SCATTERED_MAX_BYTES or len(ranges) > WRITE_RANGES_MAX:
-        return []
-    batch = list(ranges)
-    return batch if batch[0][0] // CHUNK_BYTES == (batch[-1][1] - 1) // CHUNK_BYTES else []
+    batch = ranges.listed(WRITE_RANGES_MAX) if ranges.bytes <= WRITE_SCATTERED_MAX_BYTES else []
+    is_one = batch and batch[0][0] // CHUNK_BYTES == (batch[-1][1] - 1) // CHUNK_BYTES
+    return batch if is_one else []
 
 
 def placed(batch: Sequence[Range]) -> tuple[int, list[tuple[int, int]]]:

@@ -263,7 +263,8 @@ class File:
         self._blocks.put(self.inode, offset, data, pinned=True)
         self.valid.add(offset, end)
         self.changes.write(offset, end)
-        self.carried.remove(offset, end)
+        if self.carried.bytes:
+            self.carried.remove(offset, end)
         for fetch in self.fetches:
             fetch.wanted.remove(offset, end)
         self.size = max(self.size, end)

@@ -77,19 +77,16 @@ class Dispatcher:
         device: Device,
         operations: Operations,
         give_back: Callable[[memoryview], None],
-        answered_later: Callable[[], None],
     ) -> None:
-        """``give_back`` gets each buffer that ``handle`` has kept. ``answered_later`` is called
-        when a request was answered outside of ``handle``: its caller will probably send the next
-        one."""
+        """``give_back`` gets each buffer that ``handle`` has kept."""
         self._device = device
         self._by_opcode = operations.by_opcode
         self.tables = {0: operations.by_opcode}
         """By the number of the caching mode (`nodeids.py`)."""
         self._counted, self._waited = operations.counters.operations, operations.counters.waited
         self._give_back = give_back
-        self._answered_later = answered_later
-        self._waiting: dict[int, _Waiting] = {}
+        self.waiting: dict[int, _Waiting] = {}
+        """The unanswered requests, by their numbers."""
         self.nursery: trio.Nursery
         self.outliving: trio.Nursery
         self.root = ROOT_NODE
@@ -98,17 +95,12 @@ class Dispatcher:
         self.refuses = False
         """Every request is answered with ENOTCONN, since the mount ends."""
 
-    @property
-    def is_waiting(self) -> bool:
-        """Whether there are unanswered requests."""
-        return bool(self._waiting)
-
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
         return any(
             waiting.header[OPCODE] in (Opcode.RENAME, Opcode.RENAME2)
             or (waiting.header[NODEID] == directory and waiting.header[OPCODE] != Opcode.GETATTR)
-            for waiting in self._waiting.values()
+            for waiting in self.waiting.values()
         )
 
     def handle(self, buffer: memoryview, length: int) -> bool:
@@ -162,22 +154,20 @@ class Dispatcher:
 
     def _answer_later(self, waiting: _Waiting, answer: Future[Any]) -> None:
         waiting.answer = answer
-        self._waiting[waiting.header[UNIQUE]] = waiting
+        self.waiting[waiting.header[UNIQUE]] = waiting
         answer.on_resolved(partial(self._resolved, waiting))
 
     def _resolved(self, waiting: _Waiting, outcome: Any) -> None:
         if type(outcome) is Future:
             self._answer_later(waiting, outcome)
-            return
-        if hasattr(outcome, "__await__"):
+        elif hasattr(outcome, "__await__"):
             self._start(waiting, outcome)
         else:
             self._reply(waiting.header, waiting.operation, outcome)
             self._end(waiting)
-        self._answered_later()
 
     def _end(self, waiting: _Waiting) -> None:
-        del self._waiting[waiting.header[UNIQUE]]
+        del self.waiting[waiting.header[UNIQUE]]
         if waiting.operation.keeps_buffer:
             self._give_back(waiting.buffer)
 
@@ -210,7 +200,7 @@ class Dispatcher:
     def _start(self, waiting: _Waiting, answer: Awaitable[Any]) -> None:
         scope = trio.CancelScope()
         waiting.answer, waiting.scope = None, scope
-        self._waiting[waiting.header[UNIQUE]] = waiting
+        self.waiting[waiting.header[UNIQUE]] = waiting
         nursery = self.outliving if waiting.operation.outlives else self.nursery
         nursery.start_soon(self._wait, waiting, answer, scope)
 
@@ -237,13 +227,13 @@ class Dispatcher:
 
     def abandon(self) -> None:
         """The mount ends: answer the requests that have no task."""
-        for waiting in list(self._waiting.values()):
+        for waiting in list(self.waiting.values()):
             if waiting.answer is not None:
                 self._cancel(waiting, errno.ENOTCONN)
 
     def interrupt(self, unique: int) -> None:
         """The caller of a request got a signal."""
-        waiting = self._waiting.get(unique)
+        waiting = self.waiting.get(unique)
         if waiting is None:
             return
         if waiting.for_lock:
@@ -253,7 +243,7 @@ class Dispatcher:
 
     async def _end_with_caller(self, unique: int, began_s: float) -> None:
         await trio.sleep_until(began_s + INTERRUPT_PATIENCE_MS / MS_PER_S)
-        while (waiting := self._waiting.get(unique)) is not None:  # it may have a task by now
+        while (waiting := self.waiting.get(unique)) is not None:  # it may have a task by now
             if is_dying(waiting.header[PID]):
                 self._cancel(waiting, errno.EINTR)
                 return

@@ -5,12 +5,11 @@ reading continues in another one. After a batch of requests the other tasks of t
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 
 import trio
 
 from ...fs.ports import reactor
-from .device import Device, UnmountedError
+from .device import Device
 from .dispatch import Dispatcher
 from .operations import Operations
 from .protocol.negotiation import MESSAGE_MAX_BYTES
@@ -32,8 +31,7 @@ class Loop:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
-        self.dispatcher = Dispatcher(device, operations, self._give_back, self._continue)
-        self._in_batch = False
+        self.dispatcher = Dispatcher(device, operations, self._give_back)
 
     async def run(self) -> None:
         """Until it is cancelled; UnmountedError."""
@@ -41,35 +39,30 @@ class Loop:
             self._answer_batch()
             await reactor.wait_readable(self._device.descriptor, self._answer_batch)
 
-    def _continue(self) -> None:
-        """A request was answered outside of the loop, and its caller sends the next one before this
-        process could sleep: so it is answered at once, without waking the loop."""
-        if not self._in_batch:
-            with suppress(UnmountedError):  # the loop will get it, too
-                self._answer_batch()
-
     def _answer_batch(self) -> bool:
         """Answer what is there, or a batch of it. True: the loop goes on."""
         receive, handle = self._device.receive, self.dispatcher.handle
+        waiting = self.dispatcher.waiting
         buffer = self._take()
         into = [buffer]
         left = BATCH_REQUESTS
-        self._in_batch = True
         try:
             while left > 0:
                 length = receive(into)
                 if not length:
-                    if left == BATCH_REQUESTS or self.dispatcher.is_waiting:
+                    if left == BATCH_REQUESTS or waiting:
                         return True  # the next request follows a reply that is not there yet
                     length = self._busy_poll.poll(lambda: receive(into))
                     if not length:
                         return True
                 left -= 1 + length // BATCH_BYTES_PER_REQUEST
+                was_idle = not waiting
                 if handle(buffer, length):
                     buffer = into[0] = self._take()
+                if was_idle and waiting:
+                    return True  # the same, and probably there is no other caller
             return True
         finally:
-            self._in_batch = False
             self._give_back(buffer)
 
     def _take(self) -> memoryview:

@@ -118,6 +118,8 @@ class _File:
 
     def has_older_pages(self, start: int, end: int) -> bool:
         """Whether the kernel may have pages that lack the bytes of a write to that range."""
+        if not (self.pages.bytes or self.writes):
+            return False
         first, last = _pages(start, end)
         return self.pages.intersects(first, last) or any(
             write.waits and write.start < last and first < write.end for write in self.writes

@@ -118,7 +118,7 @@ class Operations:
     # --- names
 
     def _names(self) -> None:
-        vfs, done = self._vfs, _done
+        vfs, done = self._vfs, replies.done
 
         def entry(opcode: Opcode, call: Call) -> None:
             self.add(opcode, call, self.entry, undo=self._undo_lookup)
@@ -170,9 +170,11 @@ class Operations:
         self.add(Opcode.STATFS, lambda h, a: vfs.statfs(h[NODEID]), replies.statfs)
         self.add(Opcode.GETXATTR, self._getxattr, _sized_reply)
         self.add(Opcode.LISTXATTR, self._listxattr, _sized_reply)
-        self.add(Opcode.SETXATTR, self._setxattr, _done)
+        self.add(Opcode.SETXATTR, self._setxattr, replies.done)
         self.add(
-            Opcode.REMOVEXATTR, lambda h, a: vfs.removexattr(h[NODEID], a[0], uid=h[UID]), _done
+            Opcode.REMOVEXATTR,
+            lambda h, a: vfs.removexattr(h[NODEID], a[0], uid=h[UID]),
+            replies.done,
         )
 
     def _getattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
@@ -215,9 +217,11 @@ class Operations:
         self.add(Opcode.TMPFILE, self._tmpfile, created, undo=lambda a: self._undo_lookup(a[0]))
         self.add(Opcode.READ, lambda h, a: vfs.read(a[0], a[1], a[2]), replies.with_payload)
         self.add(Opcode.WRITE, self._write, replies.written, keeps_buffer=True)
-        self.add(Opcode.FLUSH, self._flush, _done)
-        self.add(Opcode.RELEASE, self._release, _done, outlives=True)
-        self.add(Opcode.FSYNC, lambda h, a: vfs.fsync(a[0], bool(a[1] & o.FSYNC_FDATASYNC)), _done)
+        self.add(Opcode.FLUSH, self._flush, replies.done)
+        self.add(Opcode.RELEASE, self._release, replies.done, outlives=True)
+        self.add(
+            Opcode.FSYNC, lambda h, a: vfs.fsync(a[0], bool(a[1] & o.FSYNC_FDATASYNC)), replies.done
+        )
 
     def _flush(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, owner = arguments[:2]
@@ -291,7 +295,7 @@ class Operations:
 
     def _ranges(self) -> None:
         vfs = self._vfs
-        self.add(Opcode.FALLOCATE, lambda h, a: vfs.fallocate(a[0], a[3], a[1], a[2]), _done)
+        self.add(Opcode.FALLOCATE, lambda h, a: vfs.fallocate(a[0], a[3], a[1], a[2]), replies.done)
         self.add(Opcode.LSEEK, lambda h, a: vfs.lseek(a[0], a[1], a[2]), replies.offset)
         self.add(Opcode.COPY_FILE_RANGE, self._copy_file_range, replies.written)
         self.add(Opcode.COPY_FILE_RANGE_64, self._copy_file_range, replies.offset)
@@ -308,8 +312,8 @@ class Operations:
 
     def _locks(self) -> None:
         self.add(Opcode.GETLK, self._getlk, replies.lock)
-        self.add(Opcode.SETLK, self._setlk, _done)
-        self.add(Opcode.SETLKW, self._setlk, _done, waits_for_lock=_locks)
+        self.add(Opcode.SETLK, self._setlk, replies.done)
+        self.add(Opcode.SETLKW, self._setlk, replies.done, waits_for_lock=_locks)
 
     def _getlk(self, header: Header, arguments: Arguments) -> MaybeAwaitable[LockRange | None]:
         handle, owner, start, last, kind, pid, _ = arguments
@@ -336,8 +340,8 @@ class Operations:
         )
         self.add(Opcode.READDIR, self._readdir, _listed)
         self.add(Opcode.READDIRPLUS, self._readdir, _listed, undo=self._undo_lookups)
-        self.add(Opcode.RELEASEDIR, self._releasedir, _done)
-        self.add(Opcode.FSYNCDIR, lambda h, a: vfs.fsyncdir(a[0]), _done)
+        self.add(Opcode.RELEASEDIR, self._releasedir, replies.done)
+        self.add(Opcode.FSYNCDIR, lambda h, a: vfs.fsyncdir(a[0]), replies.done)
 
     def _opendir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[OpenedDirectory]:
         return self._vfs.opendir(header[NODEID])
@@ -413,10 +417,6 @@ def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:
         raise TideError(Code.INVALID, f"a lock of kind {kind} from {start} to {last}")
     end = LOCK_END if last == o.OFFSET_MAX else last + 1
     return LockRange(kind == o.F_WRLCK, start, end, pid)
-
-
-def _done(unique: int, answer: None) -> bytes:
-    return replies.done(unique)
 
 
 def _sized(value: Buffer, room_bytes: int) -> Buffer | int:

@@ -4,11 +4,12 @@ This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4).
 from the front, in batches, when the servers have executed them.
 """
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
@@ -136,7 +137,7 @@ def _renumbered(attributes: Attributes, numbers: Mapping[int, int]) -> Attribute
     return attributes if number is None else replace(attributes, inode=number)
 
 
-class Staged(NamedTuple):
+class Staged(msgspec.Struct, frozen=True):
     """A Commit in a batch. ``done`` is called with the file's attributes after it; None: it was not
     executed, or nobody knows."""
 
@@ -148,7 +149,7 @@ class Staged(NamedTuple):
     def repeated(self) -> "Staged":
         """That later Commit."""
         empty = Commit(self.request.inode, 0, None, [], [], 0, data_changed=True)
-        return self._replace(request=empty, done=self.done_again)
+        return Staged(empty, self.done_again, self.done_again)
 
 
 class Stage(Protocol):
@@ -165,37 +166,36 @@ class ModificationLog:
 
     def __init__(self) -> None:
         self._records: deque[Record] = deque()
-        self._touched = Counter[int]()
+        self._touched: dict[int, int] = {}
         self._made: set[int] = set()
-        self.kept = Counter[int]()
+        self.kept: dict[int, int] = {}
         """The files with bytes that need chunks: how many records stand for them."""
         self._written: dict[int, Record] = {}
         """By inode, the record for its bytes, if nothing has changed the inode since."""
+        self.count = 0
         self.bytes = 0
         self.taken = 0
         """How many changes have left the log."""
 
-    def __len__(self) -> int:
-        return len(self._records)
-
     @property
     def end(self) -> int:
         """How many changes there were in all."""
-        return self.taken + len(self._records)
+        return self.taken + self.count
 
     def add(self, record: Record) -> None:
         """Append a change."""
         self._records.append(record)
+        self.count += 1
         self.bytes += len(record.payload)
-        inodes = [attributes.inode for attributes in record.after]
-        self._touched.update(inodes)
-        for inode in inodes:
-            self._written.pop(inode, None)
-        if record.made_inode:
-            self._made.add(record.made_inode)
+        for attributes in record.after:
+            self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
+            self._written.pop(attributes.inode, None)
+        inode = record.after[0].inode
         if record.request is None:
-            self._written[inodes[0]] = record
-            self.kept[inodes[0]] += 1
+            self._written[inode] = record
+            self.kept[inode] = self.kept.get(inode, 0) + 1
+        elif record.made_inode:
+            self._made.add(inode)
 
     def written(self, inode: int) -> Record | None:
         """The record for the bytes of a file, if nothing has changed the inode since and the record
@@ -258,14 +258,14 @@ class ModificationLog:
             first = self._records.popleft()
             assert first is record, "changes leave in their order"
             self.taken += 1
+            self.count -= 1
             self.bytes -= len(record.payload) + record.kept_bytes
             if record.request is None:
-                self._forget_kept(record.after[0].inode)
-            self._made.discard(record.made_inode)
+                _count_down(self.kept, record.after[0].inode)
+            else:
+                self._made.discard(record.made_inode)
             for attributes in record.after:
-                self._touched[attributes.inode] -= 1
-                if not self._touched[attributes.inode]:
-                    del self._touched[attributes.inode]
+                _count_down(self._touched, attributes.inode)
 
     def take_all(self) -> list[Record]:
         """Take all changes out, because this machine keeps them in another place."""
@@ -274,10 +274,12 @@ class ModificationLog:
         self._written.clear()
         return records
 
-    def _forget_kept(self, inode: int) -> None:
-        self.kept[inode] -= 1
-        if not self.kept[inode]:
-            del self.kept[inode]
+
+def _count_down(counts: dict[int, int], inode: int) -> None:
+    if counts[inode] > 1:
+        counts[inode] -= 1
+    else:
+        del counts[inode]
 
 
 def _move(table: dict[int, T], numbers: Mapping[int, int]) -> None:

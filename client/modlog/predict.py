@@ -53,11 +53,8 @@ class ExclusiveView:
     def attributes(self, inode: int) -> Attributes | None:
         """The attributes, if the inode is held exclusively, no change of it is under way, and the
         effect of a change can be predicted."""
-        if not self._attributes.claimed(inode):
-            return None
-        known = self._attributes.peek(inode)
-        assert known is not None, "it is claimed"
-        return None if known.changing or known.limited else known.attributes
+        known = self._attributes.held(inode)
+        return None if known is None or known.changing or known.limited else known.attributes
 
     def lookup(self, parent: int, name: bytes) -> int | Absence | None:
         """The inode of a name in a directory that is held exclusively; None: it is not known."""

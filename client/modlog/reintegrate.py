@@ -134,6 +134,8 @@ class Reintegrator:
         self._lost = lost
         self._renumbered = renumbered
         self._log = changes
+        self.touches = changes.touches
+        self.is_new = changes.is_new
         self._in_place = InPlaceSyncs()
         self._numbers: LogBegun | None = None
         self._begun_in = 0
@@ -265,7 +267,7 @@ class Reintegrator:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and self._is_exclusive
-            and len(self._log) < LOG_MAX_CHANGES
+            and self._log.count < LOG_MAX_CHANGES
             and self._log.bytes < LOG_MAX_BYTES
             and self._meta.is_linked
         )
@@ -286,15 +288,7 @@ class Reintegrator:
     @property
     def is_any(self) -> bool:
         """Whether there are changes that the servers do not know."""
-        return bool(self._log)
-
-    def touches(self, inode: int) -> bool:
-        """Whether the log has a change of the inode."""
-        return self._log.touches(inode)
-
-    def is_new(self, inode: int) -> bool:
-        """Whether the inode was created here, and no server knows it."""
-        return self._log.is_new(inode)
+        return self._log.count > 0
 
     def held(self) -> list[int]:
         """The inodes that must stay exclusive until the log is sent, also if they are being
@@ -303,11 +297,11 @@ class Reintegrator:
 
     @property
     def _is_large(self) -> bool:
-        return len(self._log) >= LOG_MAX_CHANGES // 8 or self._log.bytes >= LOG_MAX_BYTES // 8
+        return self._log.count >= LOG_MAX_CHANGES // 8 or self._log.bytes >= LOG_MAX_BYTES // 8
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if not self._log or isinstance(request, _NEVER_WAIT) or request in _ABOUT_ROOM:
+        if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_ROOM:
             return False
         if isinstance(request, GetLayout | Claim) and request.inode in self._staging.inodes:
             return False
@@ -339,7 +333,7 @@ class Reintegrator:
                 if self._needs_log:
                     self._more.set()
             except TideError as error:
-                log.warning("%d changes cannot be sent yet: %s", len(self._log), error)
+                log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._more.set()
 
@@ -393,7 +387,7 @@ class Reintegrator:
         if self._numbers is None:
             await self._begin()
         batch, taken = self._log.next_batch(), self._log.taken
-        overwritten = self._in_place.next_batch(more=len(batch) < len(self._log))
+        overwritten = self._in_place.next_batch(more=len(batch) < self._log.count)
         staged: dict[int, Staged] = {}
         try:
             reply = await self._reply_to(batch, staged, overwritten)
@@ -414,7 +408,7 @@ class Reintegrator:
         for at, one in staged.items():
             one.done(None if at in refused else batch[at].after[0])
         self._check_prediction(batch, reply)
-        if not self._log:
+        if not self._log.count:
             self._is_exclusive = True
 
     async def _reply_to(
@@ -524,7 +518,7 @@ class Reintegrator:
 
     def not_alone(self) -> None:
         """Other clients may have changed the inodes in the log."""
-        self._is_exclusive = not self._log
+        self._is_exclusive = not self._log.count
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """The servers have forgotten the log: move its changes to a new one, in which new inodes
@@ -533,7 +527,7 @@ class Reintegrator:
             self._give_up(error)
             return
         assert self._numbers is not None
-        log.warning("%s: its %d changes are sent in a new one", error.detail, len(self._log))
+        log.warning("%s: its %d changes are sent in a new one", error.detail, self._log.count)
         session, before = self._meta.session, self._numbers
         self._in_place.forget()
         self._numbers = await self._begin_log()

@@ -45,9 +45,9 @@ class Staging:
             if staged is None:
                 return
             for at in places:
-                request = replace(staged.request, mtime_ns=batch[at].after[0].mtime_ns)
-                found[at] = staged._replace(request=request)
-                staged = staged.repeated()
+                one = staged if at == places[0] else staged.repeated()
+                request = replace(one.request, mtime_ns=batch[at].after[0].mtime_ns)
+                found[at] = replace(one, request=request)
 
         of_each = _bytes_of_files(batch)
         self.inodes.update(of_each)

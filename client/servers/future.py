@@ -61,8 +61,9 @@ class Future(Generic[T]):
         self._listener = None
         self._cancelled = _nothing
         self._steps.clear()
-        self._at_end()
-        self._at_end = _nothing
+        if self._at_end is not _nothing:
+            self._at_end()
+            self._at_end = _nothing
 
     def add_step(
         self, change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None
@@ -72,7 +73,7 @@ class Future(Generic[T]):
             self._outcome = _step(self._outcome, change, failed)
         else:
             self._steps.append((change, failed))
-        return cast("Future[U]", self)
+        return self  # type: ignore[return-value]  # to cast is a call
 
     def add_finally(self, call: Callable[[], None]) -> None:
         """Call this after the steps, or when it is cancelled; in the order in which they are
@@ -142,7 +143,8 @@ async def _parked(abort: Callable[[Any], trio.lowlevel.Abort]) -> None:
 def _step(outcome: Any, change: Callable[[Any], Any], failed: Failed | None) -> Any:
     try:
         if not isinstance(outcome, Exception):
-            return then(outcome, change, failed)
+            is_there = not hasattr(outcome, "__await__")
+            return change(outcome) if is_there else then(outcome, change, failed)
         if failed is not None and isinstance(outcome, TideError):
             instead = failed(outcome)
             return outcome if instead is None else instead

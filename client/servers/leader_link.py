@@ -85,8 +85,8 @@ class Link:
 class LinkEvents(Protocol):
     """Called by ``LinkKeeper``; none of these waits."""
 
-    def linked(self) -> None:
-        """There is a new link. Notices on the one before may be lost."""
+    def linked(self, session: int) -> None:
+        """There is a new link, with this session. Notices on the one before may be lost."""
         ...
 
     def expired(self, session: int) -> None:
@@ -122,8 +122,6 @@ class LinkKeeper:
     ) -> None:
         self.session: Session | None = None
         """The present one, if it has not expired as far as is known."""
-        self.session_id = 0
-        """Of the latest one."""
         self._lease_until_ns = 0
         """Until then the session cannot expire, by a clock that counts suspensions of this
         machine."""
@@ -224,12 +222,11 @@ class LinkKeeper:
             log.info("session %d is open at %s", link.session.id, link.peer.name)
             self._ever_linked = True
             self._refused_since_ns, self._final_error = 0, None
-            self.session_id = link.session.id
             self._link = link
             began_ns = self._ports.clock.monotonic_ns()
             nursery.start_soon(_end_with_peer, link)
             self._waiters.unpark_all()
-            self._events.linked()
+            self._events.linked(link.session.id)
             await self._keep_alive(link)
             peer = None if link.peer.closed else link.peer
             if self._ports.clock.monotonic_ns() - began_ns < SHORT_MS * 10**6:

@@ -105,7 +105,8 @@ class LocalChunks:
     def changing(self, handle: int) -> None:
         """This client begins, or ends, to write to a chunk."""
         self.changes += 1
-        self.forget(handle)
+        if handle in self._chunks:
+            self.forget(handle)
 
     def forget(self, handle: int) -> None:
         """Close the file of a chunk."""

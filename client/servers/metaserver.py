@@ -60,6 +60,8 @@ class MetaClient:
         self._nursery: trio.Nursery | None = None
         self._closed = False
         self.counters = counters or Counters()
+        self.session = 0
+        """The id of the latest session; 0 before the first one."""
         self.recalls = 0
         """Counts what may have ended promises: recalls, and new connections."""
         self._opens = OpenInodes()
@@ -125,11 +127,6 @@ class MetaClient:
             self._nursery.cancel_scope.cancel()
 
     # --- for the vfs (MetaServers) -------------------------------------------------
-
-    @property
-    def session(self) -> int:
-        """The session's id; 0 before the first one."""
-        return self._links.session_id
 
     @property
     def lease_until_ns(self) -> int:
@@ -208,8 +205,9 @@ class MetaClient:
         """The reply with its payload, or a final TideError."""
         if self._unsent is not None and self._unsent.precedes(request):
             await self._unsent.flush()
-        timeout_ms = None if isinstance(request, PATIENT) else self._timeout_ms
-        with time_limit(timeout_ms, lambda: self._unanswered(type(request).__name__)):
+        if self._timeout_ms is None or isinstance(request, PATIENT):
+            return await self._answered(request, payload, session)
+        with time_limit(self._timeout_ms, lambda: self._unanswered(type(request).__name__)):
             return await self._answered(request, payload, session)
 
     def start(self, request: Request[R]) -> Awaitable[R]:
@@ -258,8 +256,9 @@ class MetaClient:
 
     # --- from the link (LinkEvents) ------------------------------------------------
 
-    def linked(self) -> None:
+    def linked(self, session: int) -> None:
         """There is a new link."""
+        self.session = session
         self.recalls += 1
         self._slots.session_changed()
         if self._events is not None:

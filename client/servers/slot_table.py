@@ -57,7 +57,8 @@ class SlotTable:
         """The change was answered, or never sent."""
         change.answered = True
         change.session.give_back(change.mutation)
-        self._waiters.unpark()
+        if self._waiting:
+            self._waiters.unpark()
         if change in self._abandoned:
             self._abandoned.remove(change)
             self._one_settled.set()

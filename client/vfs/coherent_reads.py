@@ -61,11 +61,9 @@ class CoherentReads:
 
     def _is_settled(self, file: File) -> bool:
         """Whether it is promised, and its bytes are there to stay."""
-        return (
-            self._attributes.trusted(file.inode) is not None
-            and not file.half_written
-            and not file.is_in_doubt(self._meta.session)
-        )
+        if self._attributes.trusted(file.inode) is None:
+            return False
+        return not (file.is_in_doubt(self._meta.session) if file.has_deferred else file.changes)
 
     def _from_memory(self, file: File, offset: int, length: int) -> Buffer | None:
         """Promised bytes, if they are cached."""

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
-from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.limits import STEPS_MAX
 from ...fs.messages.base import Message, Request, as_known, as_sent, reply_type
@@ -29,7 +28,7 @@ async def ask_each(leader_client: RequestSender, requests: Sequence[Request[R]])
         done = await leader_client.ask(Compound(steps))
         for request, outcome in zip(part, done.outcomes, strict=False):
             kind = reply_type(type(request))
-            replies.append(convert(kind, as_known(kind, outcome.fields)))
+            replies.append(as_known(kind, outcome.fields))
         if done.code in _NOT_THERE:
             replies.append(None)
         elif done.code:

@@ -18,9 +18,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import cache
-from typing import Any, ClassVar, ForwardRef, Generic, TypeVar, dataclass_transform, get_args
+from typing import Any, ClassVar, ForwardRef, Generic, TypeVar, cast, dataclass_transform, get_args
 
 import msgspec
+
+from ..codec import convert
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))
@@ -34,10 +36,14 @@ class Message(
     """A value that is sent over the wire or stored in the log."""
 
 
-def as_known(kind: type[Message], fields: object) -> object:
-    """The received fields of a message, without those that ``kind`` does not have."""
-    count = len(kind.__struct_fields__)
-    return fields[:count] if isinstance(fields, list) and len(fields) > count else fields
+M = TypeVar("M", bound=Message)
+
+
+def as_known(kind: type[M], fields: object) -> M:
+    """A received message, without the fields that ``kind`` does not have. MALFORMED."""
+    if type(fields) is list and len(fields) > len(kind.__struct_fields__):
+        fields = fields[: len(kind.__struct_fields__)]
+    return convert(kind, fields)
 
 
 def as_sent(message: Message) -> tuple[object, ...]:
@@ -95,15 +101,10 @@ def method(number: int) -> Callable[[type[Q]], type[Q]]:
     return register
 
 
-def reply_type(request: type[Request[R]]) -> type[R]:
+@cache
+def reply_type(request: type[Request[Any]]) -> type[Any]:
     """The class of the reply to ``request``, from its type parameter."""
-    found = _REPLIES.get(request)
-    if found is None:
-        (argument,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]
-        if isinstance(argument, ForwardRef):
-            argument = getattr(sys.modules[request.__module__], argument.__forward_arg__)
-        _REPLIES[request] = found = argument
-    return found
-
-
-_REPLIES: dict[type[Request[Any]], type[Any]] = {}
+    (found,) = get_args(request.__orig_bases__[0])  # type: ignore[attr-defined]
+    if isinstance(found, ForwardRef):
+        found = getattr(sys.modules[request.__module__], found.__forward_arg__)
+    return cast("type[Any]", found)

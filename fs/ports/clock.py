@@ -31,8 +31,10 @@ def elapsed_ns(clock: Clock) -> int:
 class RealClock:
     """The clocks of this machine."""
 
-    def monotonic_ns(self) -> int:
-        return time.monotonic_ns()
+    def __init__(self) -> None:
+        # Not methods: every request reads the time, and a call in Python costs more than that.
+        self.monotonic_ns = time.monotonic_ns
+        self.wall_ns = time.time_ns
 
     def asleep_ns(self) -> int:
         # clock_gettime(2): CLOCK_BOOTTIME is CLOCK_MONOTONIC plus the time for which the system was
@@ -40,6 +42,3 @@ class RealClock:
         # pause between the two calls must not make the time go back.
         awake_ns = time.monotonic_ns()
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) - awake_ns
-
-    def wall_ns(self) -> int:
-        return time.time_ns()

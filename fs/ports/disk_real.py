@@ -90,33 +90,37 @@ class Pace:
     def __init__(self, *, is_fast: bool = False) -> None:
         """``is_fast``: so it is taken to be until it is known."""
         self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_REMEMBERED)
+        self._is_fast = is_fast
         self._doubtful = False
         self._excused = 0
 
     def inline(self, size_bytes: int) -> bool:
         """Whether to make a call directly: it concerns few bytes, and most recent ones were
         fast."""
-        fast = sum(self._were_fast)
-        return size_bytes <= INLINE_MAX_BYTES and 2 * fast > len(self._were_fast)
+        return self._is_fast and size_bytes <= INLINE_MAX_BYTES
 
-    def measure(self, call: Callable[[], T]) -> T:
+    def measure(self, call: Callable[..., T], *arguments: object) -> T:
         """Make a call that concerns few bytes, and remember how long the device took."""
-        exact = self._doubtful
-        waited_ns = waited_for_cpu_ns() if exact else 0
+        waited_ns = waited_for_cpu_ns() if self._doubtful else None
         began_ns = time.perf_counter_ns()
-        result = call()
+        result = call(*arguments)
         duration_ns = time.perf_counter_ns() - began_ns
         is_long = duration_ns >= INLINE_MAX_US * 1000
-        if exact:
+        if waited_ns is not None:
             is_fast = duration_ns - (waited_for_cpu_ns() - waited_ns) < INLINE_MAX_US * 1000
-            self._were_fast.append(is_fast)
+            self._remember(is_fast)
             self._excused = CALLS_EXCUSED if is_fast else 0
         elif not is_long:
-            self._were_fast.append(True)
+            self._remember(True)
         elif self._excused:
             self._excused -= 1
         self._doubtful = is_long and not self._excused
         return result
+
+    def _remember(self, is_fast: bool) -> None:
+        self._were_fast.append(is_fast)
+        if is_fast is not self._is_fast:
+            self._is_fast = 2 * sum(self._were_fast) > len(self._were_fast)
 
 
 class Device:
@@ -149,9 +153,7 @@ class RealFile:
         try:
             count = self._read_cached(buffer, offset)
             if not self._is_all(offset, count, length) and self._device.reads.inline(length):
-                count = self._device.reads.measure(
-                    lambda: os.preadv(self._descriptor, [buffer], offset)
-                )
+                count = self._device.reads.measure(os.preadv, self._descriptor, [buffer], offset)
         except OSError as error:
             self._fail(error, "reading")
         if not self._is_all(offset, count, length):
@@ -236,12 +238,11 @@ class RealFile:
         if self._failed_sync is not None:
             raise self._failed_sync
         unsynced_bytes, self._unsynced_bytes = self._unsynced_bytes, 0
-        sync = partial(os.fdatasync, self._descriptor)
         try:
             if unsynced_bytes <= INLINE_MAX_BYTES:
-                self._device.syncs.measure(sync)
+                self._device.syncs.measure(os.fdatasync, self._descriptor)
             else:
-                sync()
+                os.fdatasync(self._descriptor)
         except OSError as error:
             # The kernel drops what it could not write: a second call would report success.
             self._failed_sync = translate(error, "syncing", self._path)

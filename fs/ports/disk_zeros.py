@@ -12,9 +12,9 @@ from ..errors import TideError
 from ..limits import KIB
 from .disk import File
 
-PIECE = memoryview(bytes(256 * KIB))
-"""The zeros that are written at a time."""
-SMALL_BYTES = len(PIECE) // 8
+PIECE = memoryview(bytes(192 * KIB))
+"""The zeros that are written at a time: so few that their sync needs no thread (`disk_real.py`)."""
+SMALL_BYTES = 32 * KIB
 """Larger records go without: the zeros would cost more than they save."""
 
 

@@ -78,6 +78,10 @@ class State(Enum):
     CLOSED = "closed"
 
 
+_OPEN = State.OPEN
+"""To look up a member of an Enum costs as much as a call."""
+
+
 class Mutation(NamedTuple):
     """Identifies a mutation, so that repetitions are recognised (RFC 8881, section 2.10.6)."""
 
@@ -103,6 +107,8 @@ class Call(msgspec.Struct, eq=False):
     timeout_ms: int
     deadline_ns: int
     sink: Sink
+    is_alone: bool
+    """No other call was in progress, and nothing was unsent."""
     frame: list[Buffer] | None = None
 
 
@@ -181,14 +187,15 @@ class Connection:
         DISCONNECTED: the connection is closed. TOO_LARGE: it does not fit into a frame. BUSY: too
         many calls wait for a credit.
         """
-        if self.state is not State.OPEN:
+        if self.state is not _OPEN:
             raise self._disconnected()
         number = self._last_number + 1
         head = (REQUEST, number, request.METHOD, timeout_ms, as_sent(request))
         frame = encode(head if mutation is None else (*head, *mutation), payload)
         deadline_ns = now_ns + timeout_ms * MS
-        call = Call(number, request, timeout_ms, deadline_ns, sink)
-        if self._may_send():
+        is_alone = not (self._flying or self._held or self.out)
+        call = Call(number, request, timeout_ms, deadline_ns, sink, is_alone)
+        if is_alone or self._may_send():
             self._flying[number] = call
             self._put(frame)
         else:
@@ -201,7 +208,9 @@ class Connection:
             call.frame = frame
             self._held[number] = call
         self._last_number = number
-        self._push_deadline(deadline_ns, number)
+        heapq.heappush(self._deadlines, (deadline_ns, number))
+        if len(self._deadlines) > self._deadlines_max:
+            self._drop_old_deadlines()
         return call
 
     def forget(self, call: Call) -> None:
@@ -225,7 +234,7 @@ class Connection:
 
     def tell(self, notice: Notice, payload: Sequence[Buffer] = ()) -> bool:
         """Send a notice. False: dropped, because closed or too much is unsent. TOO_LARGE."""
-        if self.state is not State.OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
+        if self.state is not _OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
             return False
         self._put(encode((NOTICE, notice.METHOD, as_sent(notice)), payload))
         return True
@@ -260,17 +269,20 @@ class Connection:
 
     # --- replies -----------------------------------------------------------------------------
 
-    def answer(self, number: int, reply: Message, payload: Sequence[Buffer] = ()) -> None:
-        """Reply to the request ``number``. After TOO_LARGE it is still unanswered."""
+    def answer(self, number: int, reply: Message, payload: Sequence[Buffer] = ()) -> bool:
+        """Reply to the request ``number``; whether all are answered then. After TOO_LARGE it is
+        still unanswered."""
         if number in self._serving:
             self._put(encode((REPLY, number, as_sent(reply)), payload))
             self._serving.remove(number)
+        return not self._serving
 
-    def fail(self, number: int, error: TideError) -> None:
-        """Reply to the request ``number`` with an error."""
+    def fail(self, number: int, error: TideError) -> bool:
+        """The same with an error."""
         if number in self._serving:
             self._serving.remove(number)
             self._send_error(number, error)
+        return not self._serving
 
     def _send_error(self, number: int, error: TideError) -> None:
         self._put(encode((ERROR, number, error.code, error.detail[:DETAIL_MAX], error.delay_ms)))
@@ -298,14 +310,11 @@ class Connection:
                 EMPTY,
             )
 
-    def _push_deadline(self, deadline_ns: int, number: int) -> None:
+    def _drop_old_deadlines(self) -> None:
         """Entries of answered calls stay in the heap until there are too many."""
-        deadlines = self._deadlines
-        heapq.heappush(deadlines, (deadline_ns, number))
-        if len(deadlines) > self._deadlines_max:
-            deadlines[:] = [entry for entry in deadlines if self._is_open(entry[1])]
-            heapq.heapify(deadlines)
-            self._deadlines_max = 2 * len(deadlines) + DEADLINES_KEPT
+        calls = (*self._flying.values(), *self._held.values())
+        self._deadlines[:] = sorted((call.deadline_ns, call.number) for call in calls)
+        self._deadlines_max = 2 * len(calls) + DEADLINES_KEPT
 
     def _is_open(self, number: int) -> bool:
         return number in self._flying or number in self._held
@@ -321,18 +330,18 @@ class Connection:
         header = frame.header
         try:
             what = header[0]
-            if what == REPLY and self.state is State.OPEN:
+            if what == REPLY and self.state is _OPEN:
                 _, number, fields = header
                 self._replied(number, fields, frame.payload)
                 return None
-            if what == REQUEST and self.state is State.OPEN:
+            if what == REQUEST and self.state is _OPEN:
                 return self._asked(header, frame.payload)
-            if what == NOTICE and self.state is State.OPEN:
+            if what == NOTICE and self.state is _OPEN:
                 _, method, fields = header
                 return self._told(method, fields, frame.payload)
             if what == NOTICE and self._hello is not None:
                 return None  # the welcome before it was lost; a notice may be lost, too
-            if what == ERROR and self.state is State.OPEN:
+            if what == ERROR and self.state is _OPEN:
                 _, number, code, detail, delay_ms = header
                 self._failed(number, code, detail, delay_ms)
                 return None
@@ -347,15 +356,15 @@ class Connection:
         return None
 
     def _greeted(self, what: object, fields: object) -> None:
-        if self.state is State.OPEN and what in (HELLO, WELCOME):
+        if self.state is _OPEN and what in (HELLO, WELCOME):
             return  # a duplicate
         if what == HELLO and self._identity is not None:
-            hello = convert(Hello, as_known(Hello, fields))
+            hello = as_known(Hello, fields)
             answer = welcome(self._identity, hello)
             self._put(encode((WELCOME, as_sent(answer))))
             self._open(hello)
         elif what == WELCOME and self._hello is not None:
-            answer = convert(Welcome, as_known(Welcome, fields))
+            answer = as_known(Welcome, fields)
             check_welcome(self._hello, answer, self._expected_role)
             self._credits = self._serving_max = answer.credits
             self._open(answer)
@@ -377,8 +386,7 @@ class Connection:
             self.release_held()
         outcome: object
         try:
-            kind = reply_type(type(call.request))
-            outcome = convert(kind, as_known(kind, fields))
+            outcome = as_known(reply_type(type(call.request)), fields)
         except TideError as error:
             outcome = TideError(error.code, f"the reply of {self.name}: {error.detail}")
         call.sink(outcome, payload)
@@ -404,7 +412,7 @@ class Connection:
             self._send_error(number, TideError(Code.UNKNOWN_METHOD, f"method {shown(method)}"))
             return None
         try:
-            request = convert(kind, as_known(kind, fields))
+            request = as_known(kind, fields)
             wanted = convert(Mutation, mutation) if mutation else None
         except TideError as error:
             self._send_error(number, error)
@@ -417,7 +425,7 @@ class Connection:
         if kind is None or not issubclass(kind, Notice):
             raise BadNoticeError(Code.UNKNOWN_METHOD, f"method {shown(method)} is not a notice")
         try:
-            return Asked(NO_NUMBER, convert(kind, as_known(kind, fields)), payload, None)
+            return Asked(NO_NUMBER, as_known(kind, fields), payload, None)
         except TideError as error:
             raise BadNoticeError(error.code, error.detail) from None
 

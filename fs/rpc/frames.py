@@ -7,10 +7,11 @@ A frame is a prefix of 20 bytes, a msgpack header and a raw payload::
 in network byte order. The checksum is xxh3-64 of header and payload, seeded with the two lengths,
 so that it detects a flipped bit anywhere.
 
-``encode`` never copies or joins a payload. ``FrameReader`` provides the memory to receive into. All
-connections of a process share a buffer for small frames, and each keeps only the beginning of a
-frame that is not complete. A large frame gets memory of its own as soon as its prefix is known, and
-the rest of it is received there.
+``encode`` joins the parts of a small frame, which costs less than to check and send them one by
+one; the payload of a large frame is never copied. ``FrameReader`` provides the memory to receive
+into. All connections of a process share a buffer for small frames, and each keeps only the
+beginning of a frame that is not complete. A large frame gets memory of its own as soon as its
+prefix is known, and the rest of it is received there.
 """
 
 import struct
@@ -44,13 +45,13 @@ class Frame(msgspec.Struct, eq=False):
 def encode(header: object, payload: Sequence[Buffer] = ()) -> list[Buffer]:
     """The buffers of one frame. TOO_LARGE when the other side would refuse it."""
     packed = pack(header)
-    header_bytes = len(packed)
-    if not payload and header_bytes <= FRAME_HEADER_MAX_BYTES:
-        return [PREFIX.pack(MAGIC, header_bytes, 0, checksum(packed, header_bytes << 32)) + packed]
-    payload_bytes = sum(map(len, payload))
-    if header_bytes > FRAME_HEADER_MAX_BYTES or payload_bytes > FRAME_PAYLOAD_MAX_BYTES:
-        _check_lengths(Code.TOO_LARGE, header_bytes, payload_bytes)
-    digest = checksum_of((packed, *payload), header_bytes << 32 | payload_bytes)
+    header_bytes, payload_bytes = len(packed), sum(map(len, payload)) if payload else 0
+    seed = header_bytes << 32 | payload_bytes
+    if header_bytes + payload_bytes <= LARGE_FRAME_BYTES:
+        body = b"".join((packed, *payload)) if payload else packed
+        return [PREFIX.pack(MAGIC, header_bytes, payload_bytes, checksum(body, seed)) + body]
+    _check_lengths(Code.TOO_LARGE, header_bytes, payload_bytes)
+    digest = checksum_of((packed, *payload), seed)
     return [PREFIX.pack(MAGIC, header_bytes, payload_bytes, digest) + packed, *payload]
 
 

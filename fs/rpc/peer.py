@@ -190,23 +190,20 @@ class Peer:
         if self._timer_ns is None or call.deadline_ns < self._timer_ns:
             self._timer_ns = call.deadline_ns
             self._timer_bell.ring()
-        self._send_soon(alone=self._connection.calling == 1)
+        self._send_soon(call.is_alone)
 
     # --- replies -----------------------------------------------------------------------------
 
     def _answer(self, number: int, message: Message, payload: Sequence[Buffer]) -> None:
-        alone = self._connection.serving == 1
         try:
-            self._connection.answer(number, message, payload)
+            alone = self._connection.answer(number, message, payload)
         except TideError as error:
             log.error("%s: a reply cannot be sent: %s", self.name, error)
-            self._connection.fail(number, error)
-        self._send_soon(alone=alone)
+            alone = self._connection.fail(number, error)
+        self._send_soon(alone)
 
     def _fail(self, number: int, error: TideError) -> None:
-        alone = self._connection.serving == 1
-        self._connection.fail(number, error)
-        self._send_soon(alone=alone)
+        self._send_soon(self._connection.fail(number, error))
 
     def _serve(self, asked: Asked) -> None:
         incoming = Incoming(asked.number, asked.request, asked.payload, asked.mutation, self)
@@ -241,7 +238,7 @@ class Peer:
 
     # --- sending -----------------------------------------------------------------------------
 
-    def _send_soon(self, *, alone: bool) -> None:
+    def _send_soon(self, alone: bool) -> None:
         """Send what is in ``out``, with few system calls."""
         if self._in_pass or not self._connection.out:
             return  # the pass is about to send
@@ -373,7 +370,7 @@ class Peer:
                 self._serve(asked)
             if self.closed:
                 return False
-        if self._reader.is_in_large_frame and self.speaker is STRANGER:
+        if self._stream.speaker is STRANGER and self._reader.is_in_large_frame:
             # Its memory would be his for the price of a prefix.
             raise TideError(Code.MALFORMED, "a large frame of somebody without an identity")
         # A short read has emptied the socket; new data wakes the task again.

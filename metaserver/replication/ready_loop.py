@@ -16,6 +16,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.log import Once
 from ...fs.ports.clock import Clock, elapsed_ns
+from ...fs.rpc.wakeups import Doorbell
 from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
 from ..state.effects import Effect
 from ..state.machine import State
@@ -75,7 +76,7 @@ class ReadyLoop:
         self._inbox: list[Envelope] = []
         self._calls: list[Callable[[int], None]] = []
         self._snapshots: list[tuple[Checkpoint, Store, trio.Event]] = []
-        self._wake = trio.Event()
+        self._wake = Doorbell()
         self.conditions = Conditions()
         self._timer = CoreTimer(core, clock, self.conditions, self.wake)
         self.leading_term = 0
@@ -90,39 +91,39 @@ class ReadyLoop:
 
     def wake(self) -> None:
         """There is something to do."""
-        self._wake.set()
+        self._wake.ring()
 
     def deliver(self, envelope: Envelope) -> None:
         """A message from another member has come in."""
         self._inbox.append(envelope)
-        self._wake.set()
+        self._wake.ring()
 
     def propose(self, proposal: Proposal) -> None:
         """Put a change into the log."""
         self._proposals.waiting.append(proposal)
-        self._wake.set()
+        self._wake.ring()
 
     def call(self, call: Callable[[int], None]) -> None:
         """Have ``call`` done between two Readies; it gets the time, and must not raise."""
         self._calls.append(call)
-        self._wake.set()
+        self._wake.ring()
 
     def join_read(self) -> ReadRound:
         """Ask consensus, together with all other reads of this turn, what a read must see."""
-        self._wake.set()
+        self._wake.ring()
         return self._read_index.join()
 
     async def install(self, checkpoint: Checkpoint, store: Store) -> None:
         """Let a checkpoint, opened as ``store``, take the place of state and log."""
         installed = trio.Event()
         self._snapshots.append((checkpoint, store, installed))
-        self._wake.set()
+        self._wake.ring()
         await installed.wait()
 
     def drop_log_before(self, index: int) -> None:
         """Records before ``index`` are in a checkpoint, and may go."""
         self._log_needed_from = index
-        self._wake.set()
+        self._wake.ring()
 
     def leads(self) -> bool:
         """Whether this member is the leader, as far as it knows."""
@@ -145,10 +146,9 @@ class ReadyLoop:
             )
             self._tasks.start_soon(self.applier.keep_committing)
             self._tasks.start_soon(self._timer.run)
-            self._wake.set()
+            self._wake.ring()
             while True:
                 await self._wake.wait()
-                self._wake = trio.Event()
                 await self._turn()
 
     async def _turn(self) -> None:

@@ -38,6 +38,7 @@ A client in mode ``coda`` has records of its own beside these (`client/disconnec
 The longest key is a name of 255 bytes behind 18 others; LMDB takes 511.
 """
 
+from collections.abc import Callable
 from struct import Struct
 
 TOTALS = b"T"
@@ -81,20 +82,13 @@ HELD_COUNT = b"j"
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""
 
-_one = Struct(">cQ").pack
-_two = Struct(">cQQ").pack
+numbered: Callable[[bytes, int], bytes] = Struct(">cQ").pack
+"""(prefix, number) to the key of the record with this number, or the prefix of all keys that begin
+with it."""
+paired: Callable[[bytes, int, int], bytes] = Struct(">cQQ").pack
+"""A key of two numbers."""
 _three = Struct(">cQQQ").pack
 _lock = Struct(">cQBBBQQQ")
-
-
-def numbered(prefix: bytes, number: int) -> bytes:
-    """The key of the record with this number, or the prefix of all keys that begin with it."""
-    return _one(prefix, number)
-
-
-def paired(prefix: bytes, number: int, second: int) -> bytes:
-    """A key of two numbers."""
-    return _two(prefix, number, second)
 
 
 def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
@@ -104,17 +98,17 @@ def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
 
 def kept(epoch: int, key: bytes) -> bytes:
     """The key of what another record was at a snapshot."""
-    return _one(KEPT, epoch) + key
+    return numbered(KEPT, epoch) + key
 
 
 def binned(epoch: int, key: bytes) -> bytes:
     """The key of a record in a bin of the trash."""
-    return _one(BINNED, epoch) + key
+    return numbered(BINNED, epoch) + key
 
 
 def lock_prefix(inode: int, *parts: int) -> bytes:
     """The prefix of the keys of an inode's held locks, of a kind, a mode and a size if given."""
-    return _one(HELD, inode) + bytes(parts)
+    return numbered(HELD, inode) + bytes(parts)
 
 
 def lock_key(
@@ -132,7 +126,7 @@ def lock_of(key: bytes) -> tuple[int, int, int, int, int, int, int]:
 
 def named(prefix: bytes, number: int, name: bytes) -> bytes:
     """A key of a number and a name."""
-    return _one(prefix, number) + name
+    return numbered(prefix, number) + name
 
 
 def first_number(key: bytes) -> int:

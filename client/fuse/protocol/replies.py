@@ -39,7 +39,7 @@ _entry = s.ENTRY_REPLY.pack
 _attr = s.ATTR_REPLY.pack
 
 
-def done(unique: int) -> bytes:
+def done(unique: int, _: None = None) -> bytes:
     """Success, without a result."""
     return _out_header(OUT_BYTES, 0, unique)
 

@@ -95,7 +95,7 @@ async def test_writers_wait_when_too_many_files_must_stay_open(monkeypatch):
         for handle in range(1, 20):
             store.create(handle, 1)
             write(store, handle, 0, b"x" * 3 * BLOCK)
-        assert store.checkpointer.overloaded
+        assert store.checkpointer.is_overloaded()
         with trio.fail_after(10):
             await store.checkpointer.wait_not_overloaded()
         assert len(store.table.files) <= 8

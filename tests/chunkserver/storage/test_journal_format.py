@@ -102,7 +102,7 @@ def test_bodies_are_read_back():
     sums = array("Q", [5, 0, 7])
     offset = BLOCK_BYTES - 3
     data = bytes(BLOCK_BYTES + 6)
-    body = b"".join(map(bytes, write_body(9, offset, sums, [data[:5], data[5:]])))
+    body = b"".join(map(bytes, write_body(9, offset, sums, data)))
     content = read_write(memoryview(body))
     assert (content.version, content.offset, content.sums) == (9, offset, sums)
     assert content.data == data

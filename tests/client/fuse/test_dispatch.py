@@ -139,7 +139,7 @@ async def test_it_is_told_in_the_call_that_tells():
         assert kernel.replies() == [(two, 0)]
         kernel.file_system.asked[b"one"].resolve(TideError(Code.NO_ENTRY, "one"))
         assert kernel.replies() == [(one, errno.ENOENT)]
-        assert not kernel.dispatcher.is_waiting
+        assert not kernel.dispatcher.waiting
 
 
 async def test_what_is_told_already_is_answered_at_once():
@@ -147,25 +147,22 @@ async def test_what_is_told_already_is_answered_at_once():
         unique = kernel.lookup(b"told")
         await until_quiet()
         assert kernel.replies() == [(unique, 0)]
-        assert not kernel.dispatcher.is_waiting
+        assert not kernel.dispatcher.waiting
 
 
-async def test_who_was_answered_is_served_again_before_the_loop_wakes_up():
+async def test_others_are_served_behind_a_request_that_waits():
     async with served() as kernel:
-        one, _ = await asked(kernel, b"one", b"two")
-        next_one, last = kernel.lookup(b"now"), kernel.lookup(b"three")
-        kernel.file_system.asked[b"one"].resolve(KNOWN)
-        assert kernel.replies() == [(one, 0), (next_one, 0)]
-        assert b"three" in kernel.file_system.asked
-        kernel.file_system.asked[b"three"].resolve(KNOWN)
-        assert kernel.replies() == [(last, 0)]
+        kernel.lookup(b"one")
+        other = kernel.lookup(b"now")
+        await trio.testing.wait_all_tasks_blocked()
+        assert kernel.replies() == [(other, 0)]
 
 
 async def test_an_answer_that_takes_longer_goes_on_as_a_task(autojump_clock):
     async with served() as kernel:
         (one,) = await asked(kernel, b"one")
         kernel.file_system.asked[b"one"].resolve(sleeps_and_says(KNOWN))
-        assert kernel.dispatcher.is_waiting
+        assert kernel.dispatcher.waiting
         await trio.sleep(3599)
         assert kernel.replies() == []
         await trio.sleep(2)
@@ -245,7 +242,7 @@ async def test_a_signal_is_not_forgotten_when_the_answer_takes_longer(autojump_c
         dying.add(4711)
         await trio.sleep_until(began_s + PATIENCE_S * (1.2 if when != "long before" else 1.8))
         assert kernel.replies() == [(one, errno.EINTR)]
-        assert not kernel.dispatcher.is_waiting
+        assert not kernel.dispatcher.waiting
 
 
 async def test_at_the_end_nobody_waits(autojump_clock):
@@ -258,7 +255,7 @@ async def test_at_the_end_nobody_waits(autojump_clock):
         assert kernel.replies() == [(one, errno.ENOTCONN), (two, errno.ENOTCONN)]
         assert kernel.file_system.withdrawn == [b"one", b"two"]
         kernel.file_system.asked[b"one"].resolve(KNOWN)
-    assert not kernel.dispatcher.is_waiting
+    assert not kernel.dispatcher.waiting
 
 
 async def test_a_bug_is_an_error_of_the_device(caplog):
@@ -280,7 +277,7 @@ async def test_a_bug_is_an_error_of_the_device(caplog):
             four.resolve(ValueError("a bug"))
             await until_quiet()
         assert sorted(kernel.replies()) == [(unique, errno.EIO) for unique in uniques]
-        assert not kernel.dispatcher.is_waiting
+        assert not kernel.dispatcher.waiting
         unique = kernel.lookup(b"now")
         await until_quiet()
         assert kernel.replies() == [(unique, 0)]

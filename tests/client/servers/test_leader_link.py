@@ -390,7 +390,7 @@ class Letting:
         self.recalled_inodes.append(inodes)
         return self.may.wait()
 
-    def linked(self) -> None: ...
+    def linked(self, *_: int) -> None: ...
 
     def expired(self, session: int) -> None:
         self.expired_sessions.append(session)

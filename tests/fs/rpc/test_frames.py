@@ -157,8 +157,8 @@ def test_the_largest_frame():
     assert feed(FrameReader(), stream) == [(header, payload)]
 
 
-def test_a_payload_is_neither_joined_nor_copied_when_sent():
-    pieces = [b"abc", bytearray(b"def"), memoryview(b"ghi")]
+def test_a_large_payload_is_neither_joined_nor_copied_when_sent():
+    pieces = [b"abc", bytearray(LARGE_FRAME_BYTES), memoryview(b"ghi")]
     assert all(a is b for a, b in zip(encode([1], pieces)[1:], pieces, strict=True))
 
 
