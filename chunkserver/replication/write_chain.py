@@ -243,8 +243,7 @@ class WriteChain:
             needed = self._store.write_nowait(request.handle, request.version, offset, data)
             if needed is None:
                 return False
-            if needed:
-                write.needed = max(write.needed, needed)
+            write.needed = max(write.needed, needed)
             write.done += 1
         return True
 

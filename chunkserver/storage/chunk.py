@@ -197,6 +197,11 @@ class Chunk:
     def __exit__(self, *_: object) -> None:
         self.users -= 1
 
+    @property
+    def stored_bytes(self) -> int:
+        """About how much space it uses."""
+        return min(self.blocks * BLOCK_BYTES, self.length)
+
     # --- reading -------------------------------------------------------------------------------
 
     def read_nowait(self, file: File, offset: int, length: int) -> Buffer | None:
@@ -310,11 +315,8 @@ class Chunk:
         first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
         if last >= len(self.sums) or not (self.sums[first] and self.sums[last]):
             return False
-        if not (self.unsynced or self.syncing):
-            return True
-        return self.syncing.isdisjoint((first, last)) and self.unsynced.keys().isdisjoint(
-            (first, last)
-        )
+        both = first, last
+        return self.syncing.isdisjoint(both) and self.unsynced.keys().isdisjoint(both)
 
     def patched(self, file: File, block: int, start: int, data: memoryview) -> int | None:
         """The checksum of a block with ``data`` in it; None when its content is not in memory.

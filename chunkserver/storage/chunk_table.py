@@ -11,7 +11,6 @@ from contextlib import contextmanager
 
 import msgspec
 
-from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import Disk, File
@@ -32,7 +31,6 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     lost: int
     """As in the header; for a suspect chunk its own version."""
     stored_bytes: int
-    """About how much space it uses."""
 
 
 class OpenFiles:
@@ -136,9 +134,8 @@ class ChunkTable:
 
     def update(self, chunk: Chunk) -> None:
         """Write the current state of an active chunk to the index."""
-        lost = chunk.version if chunk.suspect else chunk.lost
-        stored_bytes = min(chunk.blocks * BLOCK_BYTES, chunk.length)
-        self.add(chunk.handle, Entry(chunk.version, chunk.suspect, lost, stored_bytes))
+        entry = Entry(chunk.version, chunk.suspect, chunk.lost_until_now, chunk.stored_bytes)
+        self.add(chunk.handle, entry)
 
     def remove(self, handle: ChunkHandle) -> None:
         """The chunk was deleted: remove its entry and its state, and close its file."""

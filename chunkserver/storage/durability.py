@@ -159,8 +159,7 @@ class Checkpointer:
     def sync_by_journal(self, chunk: Chunk) -> int | None:
         """The journal record with which everything that was written to the chunk before is on
         stable storage; None: its file must be synced."""
-        if chunk.deleted or chunk.failure is not None:
-            _check(chunk)
+        _check(chunk)
         if (chunk.unsynced and not self._by_journal(chunk)) or chunk.syncing:
             return None
         return chunk.newest_record

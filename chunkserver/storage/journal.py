@@ -69,7 +69,6 @@ class Journal:
         self._folder_unsynced = False
         self._sync_requested = trio.Event()
         self._sync_done = trio.lowlevel.ParkingLot()
-        self._is_awaited = False
         self._is_syncing = False
         self._waiting: list[tuple[int, Done]] = []
         self._failure: TideError | None = None
@@ -181,7 +180,6 @@ class Journal:
         while self.synced < sequence:
             self._check_usable()
             self._sync_requested.set()
-            self._is_awaited = True
             await self._sync_done.park()
 
     def when_synced(self, sequence: int, done: Done) -> None:
@@ -216,8 +214,7 @@ class Journal:
         )
 
     def _sync_ended(self) -> None:
-        if self._is_awaited:
-            self._is_awaited = False
+        if self._sync_done:
             self._sync_done.unpark_all()
         waiting, self._waiting = self._waiting, []
         for sequence, done in waiting:

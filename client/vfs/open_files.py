@@ -174,8 +174,7 @@ class OpenFiles:
     def usable(self, handle: int) -> OpenFile:
         """The open file with this number; EIO if locks on it were lost."""
         opened = self.handles.get(handle)
-        if opened.lost:
-            opened.check_not_lost()
+        opened.check_not_lost()
         return opened
 
     # --- opening and closing
