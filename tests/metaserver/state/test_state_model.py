@@ -381,11 +381,11 @@ class BytesMachine(Pair):
         """A chunk to commit: fresh, the file's own, one that was truncated away, or just any."""
         versions = st.integers(max(1, self.version - 1), self.version)
         if node is not None and how == "own" and index in node.chunks:
-            return node.chunks[index].handle, data.draw(versions, "version")
+            return node.chunks[index].handle, data.draw(versions, label="version")
         if node is not None and how == "dropped" and index in node.dropped:
-            return node.dropped[index], data.draw(versions, "version")
+            return node.dropped[index], data.draw(versions, label="version")
         if self.handle and how == "any":
-            return data.draw(st.integers(1, self.handle), "handle"), self.version
+            return data.draw(st.integers(1, self.handle), label="handle"), self.version
         self.handle += 1
         return self.handle, self.version
 
