@@ -93,16 +93,23 @@ class OrphanReaper:
                 await self._work.wait()
             self._work = trio.Event()
             while self._waiting or self._state.has_leftovers():
-                batch = list(islice(self._waiting, REAPED_AT_ONCE))
-                unused = [inode for inode in batch if not self._open_files.is_open(inode)]
-                try:
-                    if unused or self._state.has_leftovers():
-                        await self._driver.perform(Reap(unused))
-                    self._promises.forget(unused)
-                    for inode in batch:
-                        del self._waiting[inode]
-                except TideError as error:
-                    if error.code is Code.NOT_LEADER:
-                        raise
-                    log.warning("%d inodes cannot be deleted yet: %s", len(unused), error)
-                    await trio.sleep(RETRY_MS / 1000)
+                await self._reap_some()
+
+    async def _reap_some(self) -> None:
+        """The inodes stop waiting before the entry is proposed, since they may come again until it
+        is answered: the entry itself makes an orphan of a file whose bin has just been emptied."""
+        batch = list(islice(self._waiting, REAPED_AT_ONCE))
+        for inode in batch:
+            del self._waiting[inode]
+        unused = [inode for inode in batch if not self._open_files.is_open(inode)]
+        try:
+            if unused or self._state.has_leftovers():
+                await self._driver.perform(Reap(unused))
+        except TideError as error:
+            if error.code is Code.NOT_LEADER:
+                raise
+            log.warning("%d inodes cannot be deleted yet: %s", len(unused), error)
+            self._waiting |= dict.fromkeys(unused)
+            await trio.sleep(RETRY_MS / 1000)
+        else:
+            self._promises.forget(unused)

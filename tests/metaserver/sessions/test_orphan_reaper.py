@@ -3,15 +3,17 @@
 import pytest
 import trio
 import trio.testing
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.meta import Commit, NewChunk, Unlink
+from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.replicated_limits import CHUNKS_DROPPED_MAX
 from tidefs.metaserver.sessions.open_files import OpenFiles
-from tidefs.metaserver.sessions.orphan_reaper import OrphanReaper
+from tidefs.metaserver.sessions.orphan_reaper import RETRY_MS, OrphanReaper
 from tidefs.metaserver.sessions.promises import Promises
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped
-from tidefs.metaserver.state.entries import Reap, ReserveHandles
+from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped, Orphaned
+from tidefs.metaserver.state.entries import EmptyBin, Reap, ReserveHandles
 
 CHUNKS = 2 * CHUNKS_DROPPED_MAX + 100
 
@@ -54,12 +56,26 @@ def test_many_chunks_are_told_of_in_several_messages():
 
 
 class FakeDriver:
+    """As in a leader, the effects of an entry are followed before its proposer is answered.
+    ``meanwhile``: what happens while each of the next entries is on its way."""
+
     def __init__(self, cluster):
         self.cluster = cluster
+        self.orphaned = None
+        self.meanwhile = []
 
     async def perform(self, request):
         await trio.lowlevel.checkpoint()
-        return self.cluster.do(request)
+        if self.meanwhile:
+            self.meanwhile.pop(0)()
+        return self.do(request)
+
+    def do(self, request):
+        reply = self.cluster.do(request)
+        for effect in self.cluster.effects:
+            if isinstance(effect, Orphaned):
+                self.orphaned(effect.inode)
+        return reply
 
 
 @pytest.fixture
@@ -67,9 +83,20 @@ def opens():
     return OpenFiles()
 
 
-async def test_the_leader_asks_until_nothing_is_left(cluster, opens, nursery, autojump_clock):
-    reaper = OrphanReaper(cluster.state, FakeDriver(cluster), opens, Promises(), lambda: 0)
-    nursery.start_soon(reaper.run)
+@pytest.fixture
+def driver(cluster):
+    return FakeDriver(cluster)
+
+
+@pytest.fixture
+async def reaper(cluster, driver, opens, nursery, autojump_clock):
+    made = OrphanReaper(cluster.state, driver, opens, Promises(), lambda: 0)
+    driver.orphaned = made.orphaned
+    nursery.start_soon(made.run)
+    return made
+
+
+async def test_the_leader_asks_until_nothing_is_left(cluster, opens, reaper):
     fill(cluster, large := cluster.file(b"large"), CHUNKS)
     kept = cluster.file(b"kept")
     opens.open(5, kept)
@@ -84,3 +111,38 @@ async def test_the_leader_asks_until_nothing_is_left(cluster, opens, nursery, au
     await trio.testing.wait_all_tasks_blocked()
     assert cluster.state.orphans() == []
     assert not reaper.frees_space
+
+
+async def test_a_file_goes_whose_bin_is_emptied_before_it_arrives(cluster, driver, reaper):
+    """One entry puts it into the trash, and takes it out again."""
+    trash = cluster.state.tables.trash
+    cluster.do(SetTrash(1, 3_600))
+    fill(cluster, cluster.file(), 1)
+    driver.meanwhile.append(lambda: driver.do(EmptyBin(trash.bins[0].epoch)))
+    driver.do(Unlink(1, b"file"))
+    await trio.testing.wait_all_tasks_blocked()
+    assert cluster.state.orphans() == []
+    assert trash.stored_bytes() == cluster.state.totals.chunks == 0
+
+
+async def test_a_file_goes_that_is_closed_while_others_are_deleted(cluster, driver, opens, reaper):
+    file, _ = cluster.file(), cluster.file(b"other")
+    driver.do(Unlink(1, b"file"))
+    driver.do(Unlink(1, b"other"))
+    opens.open(5, file)
+    driver.meanwhile.append(lambda: reaper.reap(opens.release(5, [file])))
+    await trio.testing.wait_all_tasks_blocked()
+    assert cluster.state.orphans() == []
+
+
+async def test_a_file_goes_when_there_is_room_for_the_entry(cluster, driver, reaper):
+    def refuse():
+        raise TideError(Code.NO_SPACE, "the log is full")
+
+    file = cluster.file()
+    driver.meanwhile.append(refuse)
+    driver.do(Unlink(1, b"file"))
+    await trio.testing.wait_all_tasks_blocked()
+    assert cluster.state.orphans() == [file]
+    await trio.sleep(2 * RETRY_MS / 1000)
+    assert cluster.state.orphans() == []
