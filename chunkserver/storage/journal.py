@@ -7,14 +7,13 @@ everybody who waits meanwhile shares the next sync. Segments whose records are n
 are removed.
 """
 
-import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.ports.disk import Disk, File
+from ...fs.ports.disk import Disk, File, preallocate
 from ...fs.ports.disk_zeros import ZerosAhead
 from ...fs.ports.rounds import at_end_of_round
 from .journal_format import (
@@ -120,8 +119,7 @@ class Journal:
         """Cut off what follows the last valid record, and sync the rest."""
         last = self._segments[-1]
         last.file.truncate(last.end)
-        with contextlib.suppress(TideError):
-            last.file.allocate(0, self._segment_bytes)
+        preallocate(self._disk, last.file, last.end, self._segment_bytes)
         self._unsynced = list(self._segments)
         self._folder_unsynced = True
         await self._sync()
@@ -156,7 +154,7 @@ class Journal:
         file = self._disk.open(path, create=True)
         head = pack_segment_head(SegmentHead(self.next_sequence, self._dead))
         try:
-            file.allocate(0, self._segment_bytes)  # syncs are faster when the blocks are allocated
+            preallocate(self._disk, file, 0, self._segment_bytes)
             file.write(0, [head])
         except TideError:
             file.close()

@@ -20,7 +20,7 @@ from ...fs.chunk_blocks import BLOCK_BYTES, block_sum
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
-from ...fs.limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS, MIB
+from ...fs.limits import MIB
 from ...fs.messages.chunk import ChunkReport
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
@@ -185,9 +185,8 @@ class Store:
 
     def space(self) -> DiskSpace:
         """The total space, and how much may still be written."""
-        total_bytes, free_bytes = self._disk.space()
-        reserve_bytes = min(FREE_SPACE_RESERVE_BYTES, total_bytes // FREE_SPACE_RESERVE_PARTS)
-        free_bytes = max(free_bytes - reserve_bytes, 0)
+        space = self._disk.space()
+        total_bytes, free_bytes = space.total_bytes, max(space.spare_bytes, 0)
         capacity_bytes = self._settings.capacity_bytes
         if capacity_bytes is not None:
             used_bytes = self.table.stored_bytes_guessed + self.journal.size_bytes
@@ -490,18 +489,24 @@ class Store:
 
     async def _delete(self, chunks: Sequence[tuple[int, int]]) -> list[int]:
         deleted: list[int] = []
-        for number, (handle, version_max) in enumerate(chunks, 1):
-            if await self._delete_one(ChunkHandle(handle), version_max):
-                deleted.append(handle)
-            if number % DELETIONS_PER_TURN == 0:
-                await trio.lowlevel.checkpoint()
-        if deleted:
-            await self.journal.wait_synced(
-                max(self.checkpointer.pinned[handle] for handle in deleted)
-            )
-            with trio.move_on_after(REMOVAL_WAIT_S):
-                await self.checkpointer.jobs.run(partial(self._remove_all, deleted))
+        try:
+            for number, (handle, version_max) in enumerate(chunks, 1):
+                if await self._delete_one(ChunkHandle(handle), version_max):
+                    deleted.append(handle)
+                if number % DELETIONS_PER_TURN == 0:
+                    await trio.lowlevel.checkpoint()
+        except TideError:  # on a full disk these make room for the records of the others
+            await self._finish_deletion(deleted)
+            raise
+        await self._finish_deletion(deleted)
         return deleted
+
+    async def _finish_deletion(self, deleted: Sequence[int]) -> None:
+        if not deleted:
+            return
+        await self.journal.wait_synced(max(self.checkpointer.pinned[handle] for handle in deleted))
+        with trio.move_on_after(REMOVAL_WAIT_S):
+            await self.checkpointer.jobs.run(partial(self._remove_all, deleted))
 
     async def _remove_all(self, deleted: Sequence[int]) -> None:
         """Remove the files. After an error, a later start finds and deletes the rest."""

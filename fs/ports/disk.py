@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from ..codec import Buffer
+from ..errors import Code, TideError
+from ..limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS
 
 
 class DiskSpace(NamedTuple):
@@ -16,6 +18,16 @@ class DiskSpace(NamedTuple):
 
     total_bytes: int
     free_bytes: int
+
+    @property
+    def reserve_bytes(self) -> int:
+        """What servers leave free, so that files can still be deleted."""
+        return min(FREE_SPACE_RESERVE_BYTES, self.total_bytes // FREE_SPACE_RESERVE_PARTS)
+
+    @property
+    def spare_bytes(self) -> int:
+        """How much is free beside the reserve. Negative: some of it is used."""
+        return self.free_bytes - self.reserve_bytes
 
 
 class File(Protocol):
@@ -102,3 +114,14 @@ class Disk(Protocol):
     def boot_id(self) -> str:
         """Changes with each start of the machine: then unsynced writes may be lost."""
         ...
+
+
+def preallocate(disk: Disk, file: File, end: int, size: int) -> None:
+    """Allocate a log file from its ``end`` up to ``size``, since syncs are faster then; but never
+    from the reserve. Without it the file grows with the writes."""
+    if end < size <= end + disk.space().spare_bytes:
+        try:
+            file.allocate(end, size - end)
+        except TideError as error:
+            if error.code is not Code.NO_SPACE:
+                raise

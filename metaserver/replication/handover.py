@@ -11,7 +11,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, ROOM_LOOK_MS
 from ...fs.messages.raft import GetMember
-from ..storage.free_space import Room
+from ...fs.ports.disk import DiskSpace
 from .driver import Driver
 from .peers.snapshot_sender import Connector
 from .reconfiguration_plan import name_of
@@ -19,7 +19,7 @@ from .reconfiguration_plan import name_of
 log = logging.getLogger(__name__)
 
 
-def choose_successor(own: Room, spare_bytes: Mapping[int, int]) -> int:
+def choose_successor(own: DiskSpace, spare_bytes: Mapping[int, int]) -> int:
     """The member that is to lead instead of one with that room: the one with most; 0: none.
 
     It must have more by a whole reserve, or the leadership would go back and forth.
@@ -51,7 +51,7 @@ class SpaceHandover:
             if own.spare_bytes < own.reserve_bytes:
                 await self._hand_over(own)
 
-    async def _hand_over(self, own: Room) -> None:
+    async def _hand_over(self, own: DiskSpace) -> None:
         server = choose_successor(own, await self._spare_bytes())
         if not server:
             return

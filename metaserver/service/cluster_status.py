@@ -232,12 +232,12 @@ def _problems(leader: Leader, view: MemberView, incidents: IncidentLog) -> list[
         problems.append(f"{len(recent) - INCIDENTS_TOLD} more bad blocks were found")
     problems += [problem] if (problem := view.storage_problem()) else []
     if leader.driver.space is not None:
-        free_bytes, reserve_bytes = leader.driver.space.room()
-        if free_bytes < 2 * reserve_bytes:
+        room = leader.driver.space.room()
+        if room.spare_bytes < room.reserve_bytes:
             problems.append(
                 leader.driver.space.nearly_full
-                if free_bytes >= reserve_bytes
-                else leader.driver.space.sentence(reserve_bytes - free_bytes)
+                if room.spare_bytes >= 0
+                else leader.driver.space.sentence(-room.spare_bytes)
             )
     return problems
 

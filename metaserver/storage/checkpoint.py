@@ -22,10 +22,9 @@ from ...fs.codec import checksum, decode, pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.messages.base import Message
-from ...fs.ports.disk import Disk, File
+from ...fs.ports.disk import Disk, DiskSpace, File
 from ...fs.ports.replace_file import replace_file
 from .changed_keys import ChangedKeys
-from .free_space import Room, room_of
 from .increment import FORMAT as INCREMENT_FORMAT
 from .increment import Header, Increment, open_increment, write_increment
 from .store import Store, Stores
@@ -238,9 +237,9 @@ class Checkpoints:
             return False
         return True
 
-    def room(self) -> Room:
+    def room(self) -> DiskSpace:
         """The free space on the disk."""
-        return room_of(self._disk)
+        return self._disk.space()
 
     async def adopt(
         self, folder: str, *, index: int, term: int, length: int, checksum: int

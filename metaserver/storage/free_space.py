@@ -3,10 +3,8 @@
 A reserve is kept for changes that free space (deleting) and for checkpoints.
 """
 
-from typing import NamedTuple
-
 from ...fs.errors import Code, TideError
-from ...fs.limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS, MIB
+from ...fs.limits import MIB
 from ...fs.messages.access import RemoveAccess
 from ...fs.messages.base import Message
 from ...fs.messages.locks import Unlock, Withdraw
@@ -14,7 +12,7 @@ from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unl
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.snapshots import RemoveSnapshot
 from ...fs.ports.clock import Clock
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk import Disk, DiskSpace
 from ..state.entries import (
     DoubtChunks,
     EmptyBin,
@@ -50,25 +48,6 @@ _FREES_SPACE = (
 )
 
 
-class Room(NamedTuple):
-    """The free space, and the part of it that is reserved."""
-
-    free_bytes: int
-    reserve_bytes: int
-
-    @property
-    def spare_bytes(self) -> int:
-        """How much can be used before changes are refused. Negative: they are refused."""
-        return self.free_bytes - self.reserve_bytes
-
-
-def room_of(disk: Disk) -> Room:
-    """The present free space."""
-    space = disk.space()
-    part = space.total_bytes // FREE_SPACE_RESERVE_PARTS
-    return Room(space.free_bytes, min(FREE_SPACE_RESERVE_BYTES, part))
-
-
 class SpaceGuard:
     """Checks the free space regularly, and refuses changes in time."""
 
@@ -78,24 +57,24 @@ class SpaceGuard:
         self._clock = clock
         self._folder = folder
         self._looked_ns = -LOOK_EVERY_NS
-        self._room = Room(0, 0)
+        self._room = DiskSpace(0, 0)
 
-    def room(self) -> Room:
+    def room(self) -> DiskSpace:
         """The free space, at most ``LOOK_EVERY_NS`` old."""
         now_ns = self._clock.monotonic_ns()
         if now_ns - self._looked_ns >= LOOK_EVERY_NS:
             self._looked_ns = now_ns
-            self._room = room_of(self._disk)
+            self._room = self._disk.space()
         return self._room
 
     def check(self, request: Message) -> None:
         """NO_SPACE, naming the folder and how much is missing, when ``request`` must wait."""
-        free_bytes, reserve_bytes = self.room()
-        if free_bytes >= reserve_bytes:
+        room = self.room()
+        if room.spare_bytes >= 0:
             return
-        needed_bytes = reserve_bytes // 2 if frees_space(request) else reserve_bytes
-        if free_bytes < needed_bytes:
-            raise TideError(Code.NO_SPACE, self.sentence(needed_bytes - free_bytes))
+        needed_bytes = room.reserve_bytes // 2 if frees_space(request) else room.reserve_bytes
+        if room.free_bytes < needed_bytes:
+            raise TideError(Code.NO_SPACE, self.sentence(needed_bytes - room.free_bytes))
 
     @property
     def nearly_full(self) -> str:

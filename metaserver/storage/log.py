@@ -13,7 +13,7 @@ from ...fs.codec import Buffer, decode
 from ...fs.errors import Code, TideError
 from ...fs.limits import LOG_SEGMENT_BYTES, MIB
 from ...fs.messages.raft import Configuration
-from ...fs.ports.disk import Disk, File
+from ...fs.ports.disk import Disk, File, preallocate
 from ...fs.ports.disk_zeros import ZerosAhead
 from ..raft.contract import Kind, Record
 from ..raft.terms import Terms
@@ -305,8 +305,10 @@ class Log:
     async def prepare(self) -> None:
         """Allocate the next segment before it is needed. Other tasks may use the log meanwhile.
 
-        NO_SPACE: there is no room for one.
+        NO_SPACE: there is no room for one beside the reserve.
         """
+        if self._disk.space().spare_bytes < self._segment_bytes:
+            raise TideError(Code.NO_SPACE, f"allocating {_PREPARED}")
         async with self._preparing:
             await self._prepare()
 
@@ -316,7 +318,7 @@ class Log:
         file = self._disk.open(_PREPARED, create=True)
         try:
             file.truncate(0)
-            file.allocate(0, self._segment_bytes)
+            preallocate(self._disk, file, 0, self._segment_bytes)
             await file.sync()
         except BaseException:
             file.close()
@@ -365,12 +367,7 @@ class Log:
         """Write zeros behind the last record, so that nothing there can be taken for a record."""
         segment.file.truncate(segment.end)
         segment.zeros = ZerosAhead(segment.file)
-        try:
-            segment.file.allocate(segment.end, self._segment_bytes - segment.end)
-        except TideError as error:
-            if error.code is not Code.NO_SPACE:
-                raise
-            # The file then grows with the writes, when there is room again.
+        preallocate(self._disk, segment.file, segment.end, self._segment_bytes)
         await segment.file.sync()
 
     async def truncate_prefix(self, index: int) -> None:

@@ -60,6 +60,28 @@ def test_what_a_crash_tore_never_comes_back_behind_new_records(seed):
     determinism.run(main, seed)
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_record_that_fits_only_in_part_is_not_in_a_segment_that_grows(seed):
+    async def main():
+        disk = await new_disk(seed)
+        disk.capacity_bytes = 6 * MIB
+        journal = journal_on(disk)
+        await journal.read()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(journal.run)
+            journal.append(Kind.WRITE, 1, [bytes(4 * MIB)])
+            with pytest.raises(TideError, match="no space"):
+                journal.append(Kind.WRITE, 1, [b"x" * 2 * MIB])
+            await journal.wait_synced(journal.append(Kind.CREATE, 1, [number_body(2)]))
+            assert len(disk.names(JOURNAL)) == 2
+            nursery.cancel_scope.cancel()
+        disk.crash(SimulatedRandomness(f"crash {seed}"))
+        records = (await journal_on(disk).read()).records
+        assert [record.kind for record in records] == [Kind.WRITE, Kind.CREATE]
+
+    determinism.run(main, seed)
+
+
 def test_all_that_wait_share_one_sync():
     async def main():
         disk = await new_disk(0)

@@ -8,7 +8,7 @@ import trio
 from tidefs.chunkserver.storage import chunk_table, durability
 from tidefs.chunkserver.storage import store as store_module
 from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_folder, chunk_path
-from tidefs.chunkserver.storage.journal_format import JOURNAL
+from tidefs.chunkserver.storage.journal_format import JOURNAL, Kind, number_body, pack_record
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk import DiskSpace
@@ -113,6 +113,8 @@ async def test_a_copy_lacks_what_its_source_may_have_lost():
 
 # --- full disks, failing disks -------------------------------------------------------------------
 
+TRIM_BYTES = sum(map(len, pack_record(Kind.TRIM, 0, 1, 0, 0, [number_body(1)])))
+
 
 async def test_a_write_that_finds_the_disk_full_changes_nothing():
     bench = Bench(capacity_bytes=24 * MIB)
@@ -171,6 +173,59 @@ async def test_a_disk_that_somebody_else_fills_up_meanwhile(monkeypatch):
             assert found[: len(model) - start] == model[start : start + 4 * MIB]
             assert not any(found[len(model) - start :])
     assert not bench.damage
+
+
+def fill_segment(store, *, left_bytes):
+    """Append records without effect, until so much of the journal's first segment is left."""
+    journal = store.journal
+    while journal.size_bytes + left_bytes + TRIM_BYTES <= SETTINGS.segment_bytes:
+        journal.append(Kind.TRIM, 0, [number_body(1)])
+
+
+@pytest.mark.parametrize("end", ["kill", "crash"])
+async def test_chunks_are_deleted_when_there_is_no_room_for_a_whole_segment(end):
+    bench = Bench(capacity_bytes=24 * MIB)
+    await bench.format()
+    async with bench.store(end) as store:
+        store.create(5, 1)
+        write(store, 5, 0, b"x" * 4 * MIB)
+        bench.disk.capacity_bytes -= bench.disk.space().free_bytes - MIB
+        fill_segment(store, left_bytes=0)
+        assert await store.delete([(5, 1)]) == [5]
+        assert bench.disk.space().free_bytes > 4 * MIB
+    async with bench.store() as store:
+        assert store.reports() == []
+
+
+async def test_synced_writes_go_on_in_place_and_leave_the_reserve_alone():
+    """A metaserver on the same disk needs it to delete files."""
+    bench = Bench(capacity_bytes=24 * MIB)
+    await bench.format()
+    async with bench.store("crash") as store:
+        store.create(5, 1)
+        bench.disk.capacity_bytes -= bench.disk.space().free_bytes - 11 * MIB // 2
+        for number in range(40):
+            write(store, 5, 0, bytes([number]) * 8 * BLOCK)
+            await store.sync(5)
+            assert store.space().free_bytes > 0
+            await store.checkpointer.flush(idle_ns=0)
+    async with bench.store() as store:
+        assert await content(store, 5) == bytes([39]) * 8 * BLOCK
+
+
+async def test_a_deletion_that_finds_no_room_half_way_gives_room_for_the_rest():
+    bench = Bench(capacity_bytes=24 * MIB)
+    await bench.format()
+    chunks = [(handle, 1) for handle in range(5, 25)]
+    async with bench.store() as store:
+        for handle, version in chunks:
+            store.create(handle, version)
+            write(store, handle, 0, b"x" * BLOCK)
+        fill_segment(store, left_bytes=5 * TRIM_BYTES)
+        bench.disk.capacity_bytes -= bench.disk.space().free_bytes
+        assert await refused_later(store.delete(chunks)) is Code.NO_SPACE
+        assert await store.delete(chunks)
+        assert not any(bench.disk.exists(chunk_path(handle)) for handle, _ in chunks)
 
 
 async def test_free_space_is_remembered_only_while_there_is_plenty(monkeypatch):

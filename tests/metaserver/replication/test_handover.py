@@ -5,9 +5,9 @@ import itertools
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import GetStatus, Unlink
+from tidefs.fs.ports.disk import DiskSpace
 from tidefs.metaserver.replication import handover
 from tidefs.metaserver.replication.handover import choose_successor
-from tidefs.metaserver.storage.free_space import Room
 
 from ..group_live import LiveGroup
 from ..live import eventually
@@ -90,7 +90,9 @@ async def test_each_member_says_how_much_room_it_has(group):
     ],
 )
 def test_who_has_room(free, others, expected):
-    assert choose_successor(Room(free, 100), others) == expected
+    own = DiskSpace(2_000, free)
+    assert own.reserve_bytes == 100
+    assert choose_successor(own, others) == expected
 
 
 async def test_status_says_that_no_checkpoint_fits(tmp_path, nursery):

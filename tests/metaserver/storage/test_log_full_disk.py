@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -92,6 +92,22 @@ def small_disk(folder, size: str):
         yield folder
     finally:
         subprocess.run(["umount", str(folder)], check=True)
+
+
+@pytest.mark.parametrize("free_bytes", [MIB // 2, MIB + MIB // 8])
+async def test_no_segment_is_allocated_from_the_reserve(tmp_path, free_bytes):
+    """Without it no file could be deleted any more. The log takes only what it writes."""
+    with small_disk(tmp_path / "disk", "8m") as folder:
+        disk = RealDisk(str(folder))
+        with closing(await Log.open(disk, "cluster", segment_bytes=MIB)) as log:
+            (folder / "ballast").write_bytes(b"\1" * (disk.space().free_bytes - free_bytes))
+            with pytest.raises(TideError, match="no space"):
+                await log.prepare()
+            await log.append(batch(1, 22, size=50_000))
+            assert len(disk.names("log")) == 2
+            assert disk.space().free_bytes > free_bytes - MIB // 8
+        with closing(await Log.open(disk, "cluster", segment_bytes=MIB)) as again:
+            assert await again.read(22, 22) == batch(22, 1, size=50_000)
 
 
 async def test_on_a_real_disk_that_is_full(tmp_path):
