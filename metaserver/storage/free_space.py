@@ -34,8 +34,6 @@ _FREES_SPACE = (
     # Its changes are done for the applications of its client, which stops acknowledging more
     # changes when it learns of the full disk.
     Reintegrate,
-    DoubtChunks,
-    EndSession,
     Reap,
     EmptyBin,
     RemoveSnapshot,
@@ -46,6 +44,10 @@ _FREES_SPACE = (
     Noop,
     ReserveHandles,
 )
+
+_ENDS_SESSION = (DoubtChunks, EndSession)
+"""Never refused here: readers wait for what a dead client holds. They are few, as no session
+begins meanwhile, and mostly fit into what the log has allocated."""
 
 
 class SpaceGuard:
@@ -70,7 +72,7 @@ class SpaceGuard:
     def check(self, request: Message) -> None:
         """NO_SPACE, naming the folder and how much is missing, when ``request`` must wait."""
         room = self.room()
-        if room.spare_bytes >= 0:
+        if room.spare_bytes >= 0 or isinstance(request, _ENDS_SESSION):
             return
         needed_bytes = room.reserve_bytes // 2 if frees_space(request) else room.reserve_bytes
         if room.free_bytes < needed_bytes:

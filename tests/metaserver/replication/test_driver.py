@@ -7,7 +7,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FRAME_PAYLOAD_MAX_BYTES, MIB
 from tidefs.fs.messages.meta import Create, Entry, MakeDirectory, RemoveDirectory, Unlink
 from tidefs.metaserver.replication.driver import Driver
-from tidefs.metaserver.state.entries import FormatCluster
+from tidefs.metaserver.state.entries import DoubtChunks, EndSession, FormatCluster, StartSession
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.free_space import SpaceGuard
 
@@ -234,6 +234,19 @@ async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clo
     disk.reserved_bytes = 0
     await trio.sleep(0.2)
     await driver.perform(mkdir("again"))
+
+
+async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
+    """Until then nobody could read the files that it holds."""
+    disk = FakeDisk(1000 * MIB)
+    driver, state = await start(nursery, disk)
+    await driver.perform(formatted())
+    session = (await driver.perform(StartSession(b"n" * 16, "host", 7))).session
+    guarded(driver, disk)
+    disk.capacity_bytes = disk.used_bytes
+    await driver.perform(DoubtChunks([5]))
+    await driver.perform(EndSession(session, expired=True))
+    assert not state.sessions()
 
 
 def test_a_small_disk_keeps_a_part_of_itself(autojump_clock):
