@@ -75,6 +75,14 @@ class Reader:
             self.rounds += 1
 
 
+def restart_without_scrub(cluster):
+    """Everything is in the chunk files then, and nobody repairs some flips before all are made."""
+    cluster.down()
+    with (cluster.folder / "cluster.toml").open("a") as file:
+        file.write('\n[chunkserver]\nscrub = "0"\n')
+    cluster.up()
+
+
 def flip(path, offset, bit=0):
     """One bit of a file."""
     with path.open("r+b") as file:
@@ -292,8 +300,7 @@ def test_bytes_that_are_lost(make_cluster):
     point = cluster.mount()
     (point / "file").write_bytes(content)
     cluster.umount(point)
-    cluster.down()
-    cluster.up()
+    restart_without_scrub(cluster)
     for path in cluster.folder.glob("chunk-*/data/chunks/*/*"):
         flip(path, 3 * BLOCK_BYTES)
     code, report = fsck(cluster, "--read", "--repair")
@@ -336,8 +343,7 @@ def test_a_thousand_flipped_bits(make_cluster):
     for name, content in contents.items():
         (point / name).write_bytes(content)
     cluster.umount(point)
-    cluster.down()  # everything is in the chunk files then
-    cluster.up()
+    restart_without_scrub(cluster)
     point = cluster.mount("mnt", "--mode", "uncached")
     assert fsck(cluster, "--read")[0] == Exit.OK
     with Reader(point, contents) as reader:
