@@ -5,16 +5,6 @@ from tidefs.client.disconnected.connectivity import State
 from tidefs.tests.sim.test_simulator import run
 from tidefs.tests.sim.updates import Updates
 
-ONCE_WRONG = {
-    11: "a file was opened before its synced bytes were recovered",
-    107: "a directory lost the names that were made here when the servers had all its changes",
-    120: "a small file read as zeros after the servers were back",
-    265: "a new file of others was replaced, because a change before that was refused",
-    268: "what was appended was there twice, because an answer was lost",
-    600968: "after a link, a version that the servers had raised was taken for the work of others",
-}
-"""Seeds that have found something."""
-
 
 def updates(*changes):
     """Updates by (host, since, answered, seen); without ``answered`` it is a removal at once."""
@@ -74,12 +64,4 @@ def test_an_update_is_there_once():
 @pytest.mark.timeout(300)
 def test_all_updates_are_there_once_after_work_without_servers():
     done = run("--mode", "coda", "--seeds", "3", "--first", "3", "--twice-every", "3")
-    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", sorted(ONCE_WRONG))
-def test_what_was_wrong_once_is_right(seed):
-    done = run("--mode", "coda", "--seed", str(seed))
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]

@@ -136,6 +136,32 @@ async def test_what_others_have_made_since_is_not_replaced_by_a_later_batch(auto
         assert b"anna" in found.values()
 
 
+@pytest.mark.parametrize("way", ["link", "move"])
+async def test_a_refused_change_does_not_let_its_batch_replace_a_new_file(
+    autojump_clock, two, monkeypatch, way
+):
+    """Bert takes a name after Anna has checked her batch. The servers would refuse her change that
+    creates the name, and still apply her rename onto the name."""
+    send = Batches._send
+
+    async def send_after_bert(self, run, staged):
+        monkeypatch.setattr(Batches, "_send", send)
+        await bert.put("/g", b"bert")
+        await send(self, run, staged)
+
+    async with two() as (anna, bert):
+        await anna.put("/f", b"old")
+        await anna.leave()
+        await play(anna, [(way, "/f", "/g"), ("put", "/n", b"anna"), ("move", "/n", "/g")])
+        monkeypatch.setattr(Batches, "_send", send_after_bert)
+        await anna.come_back()
+        assert Batches._send is send, "no batch was prepared"
+        found = await bert.tree()
+        assert found["/g"] == b"bert"
+        assert b"anna" in found.values()
+        assert await anna.tree() == found
+
+
 MINE = {
     "another name, replaced": [("link", "/f", "/g"), ("put", "/n", b"anna"), ("move", "/n", "/g")],
     "another name instead": [("link", "/f", "/g"), ("remove", "/f")],
