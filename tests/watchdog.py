@@ -23,6 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tidefs.client.mount.watchdog import abort
+from tidefs.fs import linux
 
 CUT_AFTER_S = 2.0
 """Beyond the limit: who only waits is told in words that it took too long."""
@@ -93,7 +94,7 @@ class Watchdog:
 
     def __init__(self, parent: int) -> None:
         self._parent = parent
-        self._pidfd = os.pidfd_open(parent)
+        self._pidfd = linux.pidfd_open(parent)
         self._folder: Path | None = None
         self._test = ""
         self._began_s = 0.0
@@ -153,7 +154,7 @@ class Watchdog:
         self._say("does not end: the tests are ended, and stop here")
         for number in (signal.SIGABRT, signal.SIGKILL):
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, number)
+                linux.pidfd_send_signal(self._pidfd, number)
             if select.select([self._pidfd], [], [], LAST_WORDS_S)[0]:
                 return
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from ...fs import linux
 from ...fs.errors import Code, TideError
 from ...fs.process.quantities import format_size
 from ..fuse.mountinfo import Mount
@@ -169,7 +170,7 @@ def watch(mount: Mount) -> Watch | None:
     status = _if_running(mount, file)
     try:
         if status is not None:
-            return Watch(status, file, os.pidfd_open(status.pid))
+            return Watch(status, file, linux.pidfd_open(status.pid))
     except ProcessLookupError:
         pass
     os.close(file)

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from ...fs import linux
 from ...fs.errors import Code, TideError
 from ..fuse.attach import detach, process_ids
 from ..fuse.mountinfo import Mount, Place, find, places
@@ -99,7 +100,7 @@ def _unmounters(point: str) -> list[int]:
             folder = os.readlink(f"/proc/{pid}/cwd")
             named = (os.path.normpath(os.path.join(folder, os.fsdecode(word))) for word in words)
             if point in named:
-                found.append(os.pidfd_open(pid))
+                found.append(linux.pidfd_open(pid))
         except OSError:
             continue  # gone, or another user's
     return found

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from ...fs import linux
 from ...fs.snapshot_inodes import NAME, split
 from ..exits import Exit, Failure
 
@@ -194,7 +195,7 @@ def _copy(source: Path, target: Path, status: os.stat_result) -> None:
     else:
         target.touch(mode=0o600, exist_ok=False)  # others may not be allowed to read it
         with source.open("rb") as old, target.open("r+b") as new:
-            while os.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
+            while linux.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
                 pass
 
 

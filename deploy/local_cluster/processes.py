@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
+from ...fs import linux
 from ...fs.ports.clock import RealClock
 from ..exits import Exit, Failure
 from .folder import Say, os_failures
@@ -189,7 +190,7 @@ def wait_for_end(pids: Iterable[int], timeout_ms: int) -> None:
         poll = select.poll()
         for pid in pids:
             try:
-                descriptor = os.pidfd_open(pid)
+                descriptor = linux.pidfd_open(pid)
             except ProcessLookupError:
                 return
             stack.callback(os.close, descriptor)
@@ -214,7 +215,7 @@ def stop_processes(
         held: dict[str, int] = {}
         for name, pid in running.items():
             try:
-                descriptor = os.pidfd_open(pid)
+                descriptor = linux.pidfd_open(pid)
             except ProcessLookupError:
                 continue
             stack.callback(os.close, descriptor)
@@ -238,7 +239,7 @@ def stop_processes(
 
 def _send(name: str, pid: int, descriptor: int, number: signal.Signals) -> None:
     try:
-        signal.pidfd_send_signal(descriptor, number)
+        linux.pidfd_send_signal(descriptor, number)
     except ProcessLookupError:
         return
     except PermissionError:

@@ -17,6 +17,7 @@ from typing import NoReturn, TypeVar
 
 import trio
 
+from .. import linux
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import KIB, MIB
@@ -165,11 +166,11 @@ class RealFile:
     def _read_cached(self, buffer: memoryview, offset: int) -> int:
         """Read what the page cache has of the beginning."""
         try:
-            return os.preadv(self._descriptor, [buffer], offset, os.RWF_NOWAIT)
+            return linux.pread_nowait(self._descriptor, buffer, offset)
         except BlockingIOError:
             return 0
         except OSError as error:
-            if error.errno == errno.EOPNOTSUPP:  # not every file system supports RWF_NOWAIT
+            if error.errno in (errno.EOPNOTSUPP, errno.ENOSYS):
                 return 0
             raise
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import trio
 
+from .. import linux
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
@@ -255,7 +256,7 @@ async def _connect_tcp(parsed: Address) -> socket.socket:
         raise _cannot_connect(parsed, ", ".join(reasons)) from None
     connected = socket.socket(fileno=stream.socket.detach())
     # trio lowers this limit; 0 restores the default of the system (tcp(7)).
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0)
+    connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, 0)
     return connected
 
 

@@ -21,6 +21,7 @@ from tidefs.client.fuse import dispatch
 from tidefs.client.fuse.callers import is_dying
 from tidefs.client.fuse.protocol import negotiation
 from tidefs.client.options import DriverName
+from tidefs.fs import linux
 from tidefs.fs.errors import TideError, first_error
 from tidefs.tests.mount.drivers import (
     Mount,
@@ -258,7 +259,7 @@ async def test_copy_file_range(mount: Mount) -> None:
     def work(path: Path) -> None:
         with opened(path / "one") as one, opened(path / "two") as two:
             os.write(one, bytes(range(256)) * 100)
-            assert os.copy_file_range(one, two, 5000, 100, 10) == 5000
+            assert linux.copy_file_range(one, two, 5000, 100, 10) == 5000
             assert os.pread(two, 6000, 0) == bytes(10) + (bytes(range(256)) * 100)[100:5100]
 
     await mount.run(work)

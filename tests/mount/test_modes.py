@@ -10,6 +10,7 @@ import time
 
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
+from tidefs.fs import linux
 from tidefs.tests.conftest import call
 from tidefs.tests.mount.drivers import errno_of
 
@@ -157,7 +158,7 @@ def test_between_two_modes_it_is_as_between_two_file_systems(mounts, other):
         assert (target / "moved").read_bytes() == source.name.encode() * 1000
         shutil.copy(target / "moved", source / "copied")
         with open(target / "moved", "rb") as old, open(source / "range", "wb") as new:
-            assert os.copy_file_range(old.fileno(), new.fileno(), 1 << 20) > 0
+            assert linux.copy_file_range(old.fileno(), new.fileno(), 1 << 20) > 0
         assert (source / "range").read_bytes() == source.name.encode() * 1000
     (inside / "moved").rename(inside / "again")
     os.link(inside / "again", inside / "linked")

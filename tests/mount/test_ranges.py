@@ -13,6 +13,7 @@ import subprocess
 
 import pytest
 from tidefs.client.vfs.ranges import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
+from tidefs.fs import linux
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.depth import deep
 from tidefs.tests.mount.drivers import needs, needs_fuse
@@ -81,7 +82,7 @@ def copy_range(source, target, length, source_offset=0, target_offset=0):
     """copy_file_range(2) until it is done; how often it was called."""
     calls = copied = 0
     while copied < length:
-        count = os.copy_file_range(
+        count = linux.copy_file_range(
             source, target, length - copied, source_offset + copied, target_offset + copied
         )
         assert count > 0

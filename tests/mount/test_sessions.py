@@ -9,6 +9,7 @@ import signal
 import subprocess
 
 import pytest
+from tidefs.fs import linux
 
 pytestmark = pytest.mark.mount
 
@@ -100,8 +101,8 @@ def test_what_was_synced_is_published_after_a_crash(mount, wait_until):
     os.fsync(file)
     found = mount.cluster.status()["mounts"]
     (pid,) = [each["pid"] for each in found if each["mount_point"] == str(one)]
-    process = os.pidfd_open(pid)
-    signal.pidfd_send_signal(process, signal.SIGKILL)
+    process = linux.pidfd_open(pid)
+    linux.pidfd_send_signal(process, signal.SIGKILL)
     select.select([process], [], [])
     os.close(process)
     with pytest.raises(OSError, match=r"connected|aborted"):

@@ -15,6 +15,7 @@ from tidefs.client.vfs.interface import (
     Opened,
     OpenedDirectory,
 )
+from tidefs.fs import linux
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import TABLE, TideError
 from tidefs.fs.messages.meta import DirectoryEntry
@@ -178,7 +179,7 @@ class LocalFileSystem:
 
     @translated
     def copy_file_range(self, source, source_offset, target, target_offset, length):
-        return os.copy_file_range(source, target, length, source_offset, target_offset)
+        return linux.copy_file_range(source, target, length, source_offset, target_offset)
 
     def flush(self, handle):
         """Nothing is kept back."""

@@ -1,0 +1,106 @@
+"""Linux system calls that some CPython builds lack.
+
+CPython defines a name in ``os``, ``signal`` or ``socket`` only if the C library and the kernel
+headers of the *build* machine have it. conda-forge and uv build against glibc 2.17, which has none
+of the names below. Each name here is CPython's own where that exists, and otherwise a call through
+ctypes with the same arguments, result and exceptions.
+"""
+
+import ctypes
+import errno
+import os
+import platform
+import signal
+import socket
+from collections.abc import Callable
+
+TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+"""include/uapi/linux/tcp.h"""
+
+_RWF_NOWAIT = 0x8
+"""include/uapi/linux/fs.h"""
+
+_PIDFD_SEND_SIGNAL = 424
+_PIDFD_OPEN = 434
+"""include/uapi/asm-generic/unistd.h. Numbers from 424 on are the same on all architectures except
+Alpha and MIPS, which add an offset. glibc has wrappers only from 2.36 on."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class _Iovec(ctypes.Structure):
+    _fields_ = (("base", ctypes.c_void_p), ("length", ctypes.c_size_t))
+
+
+def _call(name: str, result_type: type, *arguments: object) -> int:
+    """Call a function of the C library, again after EINTR (PEP 475). OSError; its number is ENOSYS
+    if the library lacks the function."""
+    function = getattr(_libc, name, None)
+    if function is None:
+        raise OSError(errno.ENOSYS, f"the C library has no {name}")
+    function.restype = result_type
+    while (result := int(function(*arguments))) < 0:
+        number = ctypes.get_errno()
+        if number != errno.EINTR:
+            raise OSError(number, os.strerror(number))
+    return result
+
+
+def _syscall(*arguments: int) -> int:
+    if platform.machine().startswith(("alpha", "mips")):
+        raise OSError(errno.ENOSYS, "this build of Python has no process descriptors")
+    return _call("syscall", ctypes.c_long, *map(ctypes.c_long, arguments))
+
+
+def _pidfd_open(pid: int) -> int:
+    return _syscall(_PIDFD_OPEN, pid, 0)
+
+
+def _pidfd_send_signal(descriptor: int, number: int) -> None:
+    _syscall(_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def _copy_file_range(
+    source: int,
+    target: int,
+    count: int,
+    offset_src: int | None = None,
+    offset_dst: int | None = None,
+) -> int:
+    source_offset, target_offset = (
+        None if offset is None else ctypes.byref(ctypes.c_int64(offset))
+        for offset in (offset_src, offset_dst)
+    )
+    arguments = source, source_offset, target, target_offset, ctypes.c_size_t(count), 0
+    return _call("copy_file_range", ctypes.c_ssize_t, *arguments)
+
+
+def _pread_nowait_by_os(descriptor: int, buffer: memoryview, offset: int) -> int:
+    return os.preadv(descriptor, [buffer], offset, _RWF_NOWAIT)
+
+
+def _pread_nowait(descriptor: int, buffer: memoryview, offset: int) -> int:
+    memory = (ctypes.c_char * buffer.nbytes).from_buffer(buffer)
+    vector = _Iovec(ctypes.addressof(memory), buffer.nbytes)
+    arguments = descriptor, ctypes.byref(vector), 1, ctypes.c_int64(offset), _RWF_NOWAIT
+    # musl has 64-bit offsets only, and no name for them.
+    name = "preadv64v2" if hasattr(_libc, "preadv64v2") else "preadv2"
+    return _call(name, ctypes.c_ssize_t, *arguments)
+
+
+pidfd_open: Callable[[int], int] = getattr(os, "pidfd_open", _pidfd_open)
+"""pidfd_open(2). ProcessLookupError if no process has this id."""
+
+pidfd_send_signal: Callable[[int, int], None] = getattr(
+    signal, "pidfd_send_signal", _pidfd_send_signal
+)
+"""pidfd_send_signal(2), with a descriptor and a signal number."""
+
+copy_file_range: Callable[..., int] = getattr(os, "copy_file_range", _copy_file_range)
+"""copy_file_range(2), with the arguments of ``os.copy_file_range``."""
+
+pread_nowait: Callable[[int, memoryview, int], int] = (
+    _pread_nowait_by_os if hasattr(os, "RWF_NOWAIT") else _pread_nowait
+)
+"""preadv2(2) with RWF_NOWAIT: read from the page cache only. BlockingIOError if the first byte is
+not cached; EOPNOTSUPP or ENOSYS if the file system or the C library does not support the flag."""
