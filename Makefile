@@ -17,7 +17,8 @@ unexport PYTHONDONTWRITEBYTECODE
 help:
 	@echo 'make mount      set up what is missing, then mount $(DIR) on $(MNT)'
 	@echo 'make umount     unmount $(MNT)'
-	@echo 'make test       the tests (with a real mount where there is a /dev/fuse)'
+	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
+	@echo 'make test-full  all tests'
 	@echo 'make check      style, types, and who may import whom'
 	@echo 'make simulate   a cluster with faults, in one process: SEEDS=$(SEEDS)'
 	@echo 'make campaign   hours of real programs and real kills on real mounts (root; fio, stress-ng)'
@@ -40,8 +41,14 @@ umount: $(READY)
 # Half of the tests mostly wait for servers and mounts, so there are more workers than processors.
 # Who does what: tests/conftest.py.
 WORKERS ?= 4
+PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope-reorder \
+    --durations 25 --junitxml build/$@.xml
+
 test: $(READY_TO_TEST)
-	$(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope-reorder
+	$(PYTEST) -m 'not full'
+
+test-full: $(READY_TO_TEST)
+	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs
 	$(BIN)/ruff check .
@@ -74,12 +81,17 @@ build/import/tidefs:
 	@PYTHON=$(PYTHON) deploy/system-packages
 	$(PYTHON) -m venv .venv
 
+# The kernel driver needs Linux 5.13 (client/fuse/protocol/negotiation.py); pyfuse3 serves older ones.
+EXTRA := $(shell printf '5.13\n%s\n' "$$(uname -r)" | sort -CV || echo pyfuse3)
+
 $(READY): setup.cfg pyproject.toml | .venv/bin/python
-	@deploy/install-into $(BIN)/python .
+	@PYTHON=$(BIN)/python deploy/system-packages $(EXTRA)
+	@deploy/install-into $(BIN)/python '.$(EXTRA:%=[%])'
 	@touch $@
 
 $(READY_TO_TEST): setup.cfg pyproject.toml | .venv/bin/python
+	@PYTHON=$(BIN)/python deploy/system-packages pyfuse3
 	@deploy/install-into $(BIN)/python '.[test]'
 	@touch $@ $(READY)
 
-.PHONY: help mount mounted umount test check simulate campaign bench
+.PHONY: help mount mounted umount test test-full check simulate campaign bench

@@ -1,10 +1,11 @@
 """Chooses the driver of a mount: the first that works.
 
-The kernel driver needs only /dev/fuse. pyfuse3 needs libfuse, and is imported only when it is
-chosen, so that a machine without libfuse can mount as well.
+The kernel driver needs only /dev/fuse. pyfuse3 is an optional dependency that needs libfuse, and is
+imported only when it is chosen.
 """
 
 import contextlib
+import importlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
@@ -50,7 +51,30 @@ class Place(NamedTuple):
 
 def candidates(options: MountOptions) -> Sequence[DriverName]:
     """The drivers to try, in order."""
-    return tuple(DriverName) if options.driver is None else (options.driver,)
+    if options.driver is None:
+        return tuple(DriverName)
+    if fallback_warning(options):
+        return (options.driver, DriverName.KERNEL)
+    return (options.driver,)
+
+
+def fallback_warning(options: MountOptions) -> str | None:
+    """One line for the user if the requested driver is not installed."""
+    if options.driver is DriverName.PYFUSE3 and (problem := _pyfuse3_problem()):
+        return f"warning: using the kernel driver, because {problem}"
+    return None
+
+
+def _pyfuse3_problem() -> str | None:
+    """Why pyfuse3 cannot be imported, with the remedy; None if the import succeeds."""
+    try:
+        importlib.import_module("pyfuse3")
+    except ImportError as error:
+        return (
+            f"pyfuse3 cannot be imported ({error}): install gcc, pkg-config and libfuse3-dev, then"
+            " `pip install pyfuse3`"
+        )
+    return None
 
 
 def open_driver(name: DriverName, file_system: FileSystem, place: Place) -> Opened:
@@ -77,16 +101,10 @@ def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
 def _open_pyfuse3(file_system: FileSystem, place: Place) -> Opened:
     if place.root != ROOT:
         raise TideError(Code.NOT_SUPPORTED, "pyfuse3 mounts no volume by itself")
-    try:
-        from .pyfuse3_driver import (  # noqa: PLC0415 - libfuse may be missing
-            Invalidation,
-            Pyfuse3Driver,
-        )
-    except ImportError as error:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            f"pyfuse3 cannot be used ({error}): install libfuse3-dev, then pip install pyfuse3",
-        ) from None
+    if problem := _pyfuse3_problem():
+        raise TideError(Code.NOT_SUPPORTED, problem)
+    from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency
+
     check_rights(place.options)
     invalidation = Invalidation()
     words = set(words_of(place.name, place.options))

@@ -287,7 +287,7 @@ class _Mounting:
         await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # the kernel has set its own
-        why = "as asked for" if options.driver else "; ".join(self._reasons) or "the default"
+        why = "; ".join(self._reasons) or ("as asked for" if options.driver else "the default")
         log.info("mounted on %s by the %s driver: %s", point, name, why)
         sd_notify.notify("READY=1", f"STATUS=mounted on {point}")
         self._on_ready()

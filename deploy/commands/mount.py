@@ -17,6 +17,7 @@ import click
 import trio
 
 from ...client.disconnected.connectivity import State
+from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.point import check_machine, free_point
@@ -79,12 +80,7 @@ def mount(
     """Check the arguments before anything is created or started."""
     if volume is not None:
         words = (*words, f"volume={volume}")
-    try:
-        options = parse_options(words, mode=mode)
-        if unless_told is not None:
-            options = options._replace(mode=mode_named(unless_told))
-    except TideError as error:
-        raise Failure(Exit.USAGE, error.detail) from None
+    options = _options(words, mode, unless_told)
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
     if token is not None:
@@ -121,6 +117,19 @@ def mount(
             else:
                 _say_if_kept(options, point)
             click.echo(f"unmount with: tidefs umount {point}")
+
+
+def _options(words: tuple[str, ...], mode: str | None, unless_told: str | None) -> MountOptions:
+    """Parse the mount options, and warn if the requested driver is missing. Failure(USAGE)."""
+    try:
+        options = parse_options(words, mode=mode)
+        if unless_told is not None:
+            options = options._replace(mode=mode_named(unless_told))
+    except TideError as error:
+        raise Failure(Exit.USAGE, error.detail) from None
+    if warning := fallback_warning(options):
+        say(warning)
+    return options
 
 
 def _say_what_waits(point: str) -> None:

@@ -11,6 +11,7 @@ import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.tests.conftest import call
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
@@ -242,25 +243,20 @@ def test_umount_after_a_killed_client_ends_the_cluster(embedded):
     assert embedded.pids() == {}
 
 
-def test_without_libfuse_the_kernel_driver_is_all_that_is_needed(embedded, stage):
-    """And pyfuse3, when it is asked for, is said to be missing."""
+@pytest.mark.parametrize("options", [[], ["-o", "driver=pyfuse3"]], ids=["default", "requested"])
+def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
     point = stage / "mnt"
     point.mkdir()
     (stage / "pyfuse3.py").write_text("raise ImportError('no libfuse here')")
-    surroundings = {**os.environ, "PYTHONPATH": str(stage)}
-    command = [sys.executable, "-m", "tidefs.deploy", "mount", embedded.folder, point]
-    subprocess.run(command, env=surroundings, check=True, capture_output=True)
-    embedded.umount(point)
-    refused = subprocess.run(
-        [*command, "-o", "driver=pyfuse3"],
-        env=surroundings,
-        check=False,
-        capture_output=True,
-        text=True,
-    )
-    assert refused.returncode == Exit.LACKING
-    assert "no libfuse here" in refused.stderr
-    assert "pip install pyfuse3" in refused.stderr
+    mounted = call("mount", embedded.folder, point, *options, release=stage)
+    (point / "file").write_text("written")
+    assert [one["driver"] for one in embedded.status()["mounts"]] == ["kernel"]
+    warnings = [line for line in mounted.stderr.splitlines() if "pyfuse3" in line]
+    assert len(warnings) == (1 if options else 0)
+    for warning in warnings:
+        assert "using the kernel driver" in warning
+        assert "no libfuse here" in warning
+        assert "pip install pyfuse3" in warning
 
 
 class Listener:

@@ -36,10 +36,10 @@ class Machine:
         path.write_text(text)
         path.chmod(0o755)
 
-    def set_up(self, python=sys.executable):
+    def set_up(self, *extras, python=sys.executable):
         """Run the script."""
         return subprocess.run(
-            [SCRIPT],
+            [SCRIPT, *extras],
             env={"PATH": str(self.folder), "PYTHON": python},
             capture_output=True,
             text=True,
@@ -54,7 +54,7 @@ def machine(tmp_path):
 
 def test_what_is_missing_is_installed(machine):
     machine.put("apt-get", APT_GET.format(log=machine.log, folder=machine.folder))
-    done = machine.set_up()
+    done = machine.set_up("pyfuse3")
     assert done.returncode == 0, done.stderr
     update, install = machine.log.read_text().splitlines()
     assert update.startswith("update")
@@ -65,21 +65,33 @@ def test_nothing_is_done_when_nothing_is_missing(machine):
     machine.put("apt-get", "#!/bin/sh\nexit 1\n")
     for name in ("gcc", "pkg-config", "fusermount3"):
         machine.put(name, "#!/bin/sh\n")
+    done = machine.set_up("pyfuse3")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_root_needs_no_package_for_the_kernel_driver(machine):
     done = machine.set_up()
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_an_ordinary_user_needs_fusermount_and_no_compiler(machine):
+    machine.put("id", "#!/bin/sh\necho 1000\n")
+    done = machine.set_up()
+    assert done.returncode == 1
+    assert "(names as in Debian): fuse3\n" in done.stderr
 
 
 def test_without_rights_it_says_what_to_install(machine):
     machine.put("apt-get", "#!/bin/sh\nexit 1\n")
     machine.put("id", "#!/bin/sh\necho 1000\n")
-    done = machine.set_up()
+    done = machine.set_up("pyfuse3")
     assert done.returncode == 1
     assert "no sudo" in done.stderr
     assert "libfuse3-dev" in done.stderr
 
 
 def test_without_apt_it_says_what_to_install(machine):
-    done = machine.set_up()
+    done = machine.set_up("pyfuse3")
     assert done.returncode == 1
     assert "no apt-get" in done.stderr
     assert "libfuse3-dev" in done.stderr
@@ -87,7 +99,7 @@ def test_without_apt_it_says_what_to_install(machine):
 
 def test_what_apt_said_is_shown_when_it_fails(machine):
     machine.put("apt-get", "#!/bin/sh\necho no such mirror >&2\nexit 100\n")
-    done = machine.set_up()
+    done = machine.set_up("pyfuse3")
     assert done.returncode == 1
     assert "no such mirror" in done.stderr
 

@@ -1,0 +1,105 @@
+"""pip alone installs a TideFS that mounts: without a compiler, outside the checkout.
+
+These tests use the package index. ``PYTHONS="/opt/python3.12 /opt/python3.14"`` adds interpreters.
+"""
+
+import configparser
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from tidefs import __version__
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.tidy.packages import ROOT
+from tidefs.tests.tidy.test_source import product
+
+pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.timeout(400)]
+
+PYTHONS = [sys.executable, *os.environ.get("PYTHONS", "").split()]
+ON_PATH = ["git", "fusermount3"]
+"""The only programs that the installation and the commands can find."""
+
+
+@pytest.fixture(scope="module")
+def repository(tmp_path_factory):
+    """A git repository with the product as it is in the work tree."""
+    copy = tmp_path_factory.mktemp("repository")
+    for name in [*product(), "setup.cfg", "pyproject.toml", "README.md"]:
+        (copy / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, copy / name)
+    author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+    for words in (["init", "-q"], ["add", "."], [*author, "commit", "-q", "-m", "All"]):
+        subprocess.run(["git", *words], cwd=copy, check=True)
+    return copy
+
+
+@pytest.fixture(scope="module")
+def wheel(repository, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("wheel")
+    pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation"]
+    subprocess.run([*pip, "-w", folder, repository], check=True)
+    (found,) = folder.glob("*.whl")
+    return found
+
+
+def lowest_versions():
+    """Each dependency, pinned to the lower bound that setup.cfg declares."""
+    config = configparser.ConfigParser()
+    config.read(ROOT / "setup.cfg")
+    return [one.replace(">=", "==") for one in config["options"]["install_requires"].split()]
+
+
+def install_and_use(python, folder, *requirements):
+    """Install into a new virtual environment; mount, write, remount, read, unmount."""
+    programs = folder / "venv" / "bin"
+    subprocess.run([python, "-m", "venv", folder / "venv"], check=True)
+    for found in filter(None, map(shutil.which, ON_PATH)):
+        (programs / os.path.basename(found)).symlink_to(found)
+    environment = {**os.environ, "PATH": str(programs), "PYTHONPATH": ""}
+
+    def run(*words):
+        done = subprocess.run(
+            words, cwd=folder, env=environment, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    # pip would reuse a wheel that it has compiled earlier.
+    run("pip", "install", "-q", "--no-cache-dir", *requirements)
+    assert "pyfuse3" not in run("pip", "list")
+    assert run("tidefs", "--version") == f"tidefs {__version__}\n"
+    point = folder / "mnt"
+    point.mkdir()
+    content = os.urandom(3_000_000)
+    run("tidefs", "up", "cluster", "--chunkservers", "2", "--address", "127.0.0.1")
+    run("tidefs", "mount", "cluster", point)
+    (point / "file").write_bytes(content)
+    run("tidefs", "snapshot", "create", point, "written")
+    (point / "file").write_bytes(b"overwritten")
+    run("tidefs", "snapshot", "restore", point, "written")
+    run("tidefs", "umount", point)
+    run("tidefs", "mount", "cluster", point)
+    assert (point / "file").read_bytes() == content
+    run("tidefs", "umount", point)
+    run("tidefs", "fsck", "cluster", "--read")
+    run("tidefs", "down", "cluster")
+    assert not os.path.ismount(point)
+    assert "Traceback" not in "".join(log.read_text() for log in folder.glob("cluster/*/*log"))
+
+
+@pytest.mark.parametrize("python", PYTHONS)
+def test_a_wheel(python, wheel, stage):
+    install_and_use(python, stage, wheel)
+
+
+@pytest.mark.parametrize("python", PYTHONS)
+def test_a_git_repository(python, repository, stage):
+    install_and_use(python, stage, f"git+file://{repository}")
+
+
+def test_the_lowest_declared_versions(wheel, stage):
+    if sys.version_info >= (3, 12):
+        pytest.skip("the oldest releases of the dependencies have wheels for Python 3.11 only")
+    install_and_use(sys.executable, stage, wheel, *lowest_versions())
