@@ -9,13 +9,17 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import uuid
 from pathlib import Path
 
+import msgspec
 import pytest
 from hypothesis import HealthCheck, settings
-from tidefs.tests import patient_clock
+from tidefs.deploy.admin.target import Target
+from tidefs.deploy.commands.status import look
+from tidefs.deploy.local_cluster import cluster_file
+from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.tests import patient_clock, tiers, waiting
 from tidefs.tests.depth import DEPTH
 from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
 from trio._core import _run as trio_loop
@@ -146,6 +150,23 @@ class LiveCluster:
         """``tidefs up``."""
         return self.call("up", self.folder, *options)
 
+    def start(self, chunkservers=1, replicas=1, metaservers=1, *, background=False, **settings):
+        """Create the cluster and start it. ``settings`` are those of the metaservers.
+
+        Scrubbing and rebalancing run only with ``background``: they change the chunk files while a
+        test examines them.
+        """
+        shape = cluster_file.Shape(metaservers, chunkservers, replicas, tcp=True)
+        cluster, _ = open_or_create(make_folder(self.folder), shape)
+        file = msgspec.structs.replace(
+            cluster.file,
+            metaserver=settings if background else {"move_rate": "0", **settings},
+            chunkserver={} if background else {"scrub": "0"},
+        )
+        cluster_file.write(cluster.folder, file)
+        self.up()
+        return self
+
     def down(self, *options):
         """``tidefs down``."""
         return self.call("down", self.folder, *options)
@@ -163,22 +184,24 @@ class LiveCluster:
         return self.call("umount", point)
 
     def status(self):
-        """``tidefs status --json``, whatever its exit code says."""
-        return json.loads(self.call("status", self.folder, "--json", check=False).stdout)
+        """What ``tidefs status --json`` prints. This release is asked without starting a process,
+        which takes 0.4 s of processor time."""
+        if self.release is not None:
+            return json.loads(self.call("status", self.folder, "--json", check=False).stdout)
+        report, _ = look(Target(str(self.folder)))
+        return json.loads(json.dumps(report.as_builtins()))
 
     def healthy(self):
-        """What status says as soon as nothing is wrong; a server that was not heard for some
-        seconds is."""
-        while not (status := self.status())["healthy"]:
-            pass
-        return status
+        """The status, as soon as it reports no problem."""
+        return waiting.wait_until(lambda: status if (status := self.status())["healthy"] else None)
 
     def leader(self):
-        """The process id of the metaserver that leads; while there is an election, none does."""
-        leaders = []
-        while not leaders:
-            leaders = [one["pid"] for one in self.status()["servers"] if one["state"] == "leader"]
-        return leaders[0]
+        """The process id of the leading metaserver, as soon as there is one."""
+
+        def leaders():
+            return [one["pid"] for one in self.status()["servers"] if one["state"] == "leader"]
+
+        return waiting.wait_until(leaders)[0]
 
     def pids(self, role=None):
         """Process ids of the servers that run, by name."""
@@ -254,13 +277,11 @@ def tidefs_command():
 
 @pytest.fixture
 def make_cluster(stage):
-    """Start clusters: ``make_cluster(chunkservers=3, replicas=3)`` gives a LiveCluster."""
+    """Start clusters, with the arguments of ``LiveCluster.start``:
+    ``make_cluster(chunkservers=3, replicas=3)``."""
 
-    def make(name="cluster", chunkservers=1, replicas=1, metaservers=1):
-        cluster = LiveCluster(stage / name)
-        shape = ["--chunkservers", chunkservers, "--replicas", replicas]
-        cluster.up("--metaservers", metaservers, *shape)
-        return cluster
+    def make(name="cluster", **options):
+        return LiveCluster(stage / name).start(**options)
 
     return make
 
@@ -273,13 +294,8 @@ def embedded(stage):
 
 @pytest.fixture
 def wait_until():
-    """Look at a condition until it holds; the time-out of the test ends the wait."""
-
-    def wait(condition):
-        while not condition():
-            threading.Event().wait(0.05)
-
-    return wait
+    """Poll a condition until it holds: see ``waiting.py``."""
+    return waiting.wait_until
 
 
 WATCH = pytest.StashKey[Watch]()
@@ -328,12 +344,15 @@ def shares_with_its_module(item):
     return any(one.scope == "module" for found in fixtures for one in found)
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by the marker `full`
 def pytest_collection_modifyitems(config, items):
     """What is slow comes first, so that no worker is left alone with it at the end; and more cases
     may take longer. Where the kernel has no FUSE, mount tests cannot be; but CI must have it."""
     slow = {item.path for item in items if item.get_closest_marker("slow")}
     items.sort(key=lambda item: item.path not in slow)
     for item in items:
+        if tiers.is_full_only(item):
+            item.add_marker(pytest.mark.full)
         if item.get_closest_marker("slow") is None or shares_with_its_module(item):
             item.add_marker(pytest.mark.xdist_group(str(item.path)))
     for item in items if config.getoption("timeout") is None else ():

@@ -48,7 +48,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     target = Target(source)
     if as_metrics:
         context.exit(_print_metrics(target))
-    report, exit_code = _look(target)
+    report, exit_code = look(target)
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))
     else:
@@ -65,7 +65,7 @@ def _print_metrics(target: Target) -> Exit:
     return Exit.OK if answered else Exit.UNREACHABLE
 
 
-def _look(target: Target) -> tuple[Report, Exit]:
+def look(target: Target) -> tuple[Report, Exit]:
     """The report on a cluster, and the exit code."""
 
     async def ask(client: RpcClient) -> tuple[Status | TideError, GroupView]:

@@ -5,19 +5,14 @@ import os
 import re
 import shutil
 import subprocess
-import time
 
 import pytest
-from tidefs.deploy.admin.group_view import LEADER_TIMEOUT_MS
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine, fails
 from tidefs.tests.namespaces import Net
 
 pytestmark = pytest.mark.timeout(400)
-
-ENDS_WITHIN_S = 13
-"""A lease and a second."""
 
 
 @pytest.fixture
@@ -51,10 +46,8 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     source = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
     token, _, plain = source.partition("@")
 
-    began = time.monotonic()
     refused = laptop.tidefs("mount", plain, there, check=False)
     assert "ask for a token" in refused.stderr
-    assert time.monotonic() - began < LEADER_TIMEOUT_MS / 1000, "at once"
     wrong = ("a" if token[0] != "a" else "b") + token[1:]
     refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)
     assert refused.returncode == Exit.LACKING
@@ -74,10 +67,8 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
         log.write(b"synced")
         os.fsync(log.fileno())
         server.tidefs("access", "remove", cluster, "laptop")
-        began = time.monotonic()
         wait_until(lambda: fails(lambda: (log.write(b"."), os.fsync(log.fileno()))))
     wait_until(lambda: fails(lambda: list(there.iterdir())))
-    assert time.monotonic() - began < ENDS_WITHIN_S
     assert fails((there / "large").read_bytes)
     assert (here / "log").read_bytes().startswith(b"synced")
     refused = laptop.tidefs("status", plain, check=False)

@@ -21,7 +21,7 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.tests.conftest import TIDEFS, LiveCluster
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import AT_CLUSTER_VERSION_1, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
@@ -75,11 +75,9 @@ class Reader:
             self.rounds += 1
 
 
-def restart_without_scrub(cluster):
-    """Everything is in the chunk files then, and nobody repairs some flips before all are made."""
+def restart(cluster):
+    """Afterwards all data is in the chunk files, and none in the journals."""
     cluster.down()
-    with (cluster.folder / "cluster.toml").open("a") as file:
-        file.write('\n[chunkserver]\nscrub = "0"\n')
     cluster.up()
 
 
@@ -300,7 +298,7 @@ def test_bytes_that_are_lost(make_cluster):
     point = cluster.mount()
     (point / "file").write_bytes(content)
     cluster.umount(point)
-    restart_without_scrub(cluster)
+    restart(cluster)
     for path in cluster.folder.glob("chunk-*/data/chunks/*/*"):
         flip(path, 3 * BLOCK_BYTES)
     code, report = fsck(cluster, "--read", "--repair")
@@ -343,7 +341,7 @@ def test_a_thousand_flipped_bits(make_cluster):
     for name, content in contents.items():
         (point / name).write_bytes(content)
     cluster.umount(point)
-    restart_without_scrub(cluster)
+    restart(cluster)
     point = cluster.mount("mnt", "--mode", "uncached")
     assert fsck(cluster, "--read")[0] == Exit.OK
     with Reader(point, contents) as reader:
@@ -368,9 +366,9 @@ def test_a_thousand_flipped_bits(make_cluster):
 
 
 @pytest.mark.slow
-def test_servers_of_the_last_release(stage, tmp_path, wait_until):
+def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
     """What they cannot do is said in words."""
-    release = unpack(LAST_RELEASE, tmp_path / "release")
+    release = unpack(AT_CLUSTER_VERSION_1, tmp_path / "release")
     old = LiveCluster(stage / "cluster", release)
     old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
     cluster = LiveCluster(old.folder)

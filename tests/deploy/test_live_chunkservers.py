@@ -29,7 +29,7 @@ def listed(chunkserver, cluster):
 
 @pytest.mark.mount
 def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tidefs_command):
-    cluster = make_cluster(chunkservers=2, replicas=2)
+    cluster = make_cluster(chunkservers=2, replicas=2, background=True)
     point = cluster.mount()
     bytes_of = {name: name.encode() * MIB for name in ("a", "b", "c")}
     for name, content in bytes_of.items():
@@ -90,12 +90,7 @@ def test_a_label_that_all_share_is_refused(make_cluster, chunkserver, tidefs_com
 
 @pytest.mark.mount
 def test_an_interrupted_drain_goes_on(make_cluster, chunkserver, wait_until):
-    cluster = make_cluster(chunkservers=2)
-    (cluster.folder / "cluster.toml").write_text(
-        (cluster.folder / "cluster.toml").read_text() + '\n[metaserver]\nmove_rate = "2MiB"\n'
-    )
-    cluster.down()
-    cluster.up()
+    cluster = make_cluster(chunkservers=2, move_rate="2MiB")
     point = cluster.mount()
     for number in range(24):
         (point / f"file-{number}").write_bytes(bytes(MIB))

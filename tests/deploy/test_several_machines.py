@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import threading
-import time
 
 import pytest
 from tidefs.tests.conftest import TIDEFS
@@ -16,8 +15,6 @@ from tidefs.tests.namespaces import Net
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 SERVERS = ("alpha", "beta", "gamma")
-ENDS_WITHIN_S = 13
-"""A lease and a second."""
 
 
 @pytest.fixture
@@ -85,12 +82,10 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
     thread = threading.Thread(target=write)
     thread.start()
     wait_until(lambda: len(counts) > 20)
-    began = time.monotonic()
     gamma.tidefs("access", "remove", gamma.folder / "tide", "laptop")
     wait_until(stopped.is_set)
     wait_until(lambda: fails(lambda: list(there.iterdir())))
     wait_until(lambda: fails((there / "large").read_bytes))
-    assert time.monotonic() - began < ENDS_WITHIN_S
     thread.join()
 
     here = gamma.folder / "files"

@@ -10,8 +10,8 @@ import trio
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.tests.metaserver.live import until
-from tidefs.tests.metaserver.released import unpack_release
 from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
+from tidefs.tests.released.source import FIRST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -28,7 +28,7 @@ class Mixed(Processes):
 
     def __init__(self, folder):
         super().__init__(folder)
-        self.released = unpack_release(folder)
+        self.released = unpack(FIRST_RELEASE, folder)
         self.old = set(SERVERS)
 
     def configure(self, server):

@@ -18,9 +18,7 @@ def standing(
     """``SERVERS`` in the module: how many chunkservers there are, and how many copies."""
     chunkservers, replicas = getattr(request.module, "SERVERS", (1, 1))
     stage = Stage(tmp_path_factory.mktemp("standing"))
-    cluster = LiveCluster(stage.folder / "cluster")
-    cluster.up("--chunkservers", chunkservers, "--replicas", replicas)
-    yield Standing(cluster)
+    yield Standing(LiveCluster(stage.folder / "cluster").start(chunkservers, replicas))
     stage.close()
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tidefs.fs import linux
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.standing import Standing
@@ -27,6 +28,8 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 LOCKER = Path(__file__).with_name("locker.py")
 ANSWER_TIMEOUT_S = 60.0
+SHORT_LEASE = "4s"
+"""For tests that wait for a session to expire."""
 STILL_WAITS_S = 0.3
 """Who has not been answered by then waits: a lock that is free comes in some milliseconds."""
 
@@ -104,8 +107,8 @@ def until_queued(cluster: LiveCluster, locker: Locker) -> None:
 
 
 def kill_and_wait(pid: int) -> None:
-    descriptor = os.pidfd_open(pid)
-    signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+    descriptor = linux.pidfd_open(pid)
+    linux.pidfd_send_signal(descriptor, signal.SIGKILL)
     assert select.select([descriptor], [], [], 30)[0]
     os.close(descriptor)
 
@@ -431,7 +434,7 @@ def client_pid(cluster: Any, point: Path) -> int:
 def test_a_dead_client_keeps_its_locks_until_its_session_expires(
     make_cluster: Callable[..., Any], new_locker: Callable[[Path], Locker]
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(session_lease=SHORT_LEASE)
     one, two = cluster.mount("one"), cluster.mount("two")
     holder, waiter = new_locker(one / "file"), new_locker(two / "file")
     holder.must("flock('w')", "lock('w')")
@@ -447,7 +450,7 @@ def test_a_dead_client_keeps_its_locks_until_its_session_expires(
 def test_a_paused_client_loses_the_lock_and_its_late_write_is_refused(
     make_cluster: Callable[..., Any], new_locker: Callable[[Path], Locker]
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(session_lease=SHORT_LEASE)
     one, two = cluster.mount("one"), cluster.mount("two")
     size = 100_000
     early, late = new_locker(one / "file"), new_locker(two / "file")

@@ -1,41 +1,28 @@
 """What a program was told to be kept is there, or a program is told that it is lost."""
 
 import fcntl
+import json
 import os
-import subprocess
-import tarfile
 import threading
-from io import BytesIO
 
 import pytest
+from tidefs.client.vfs.mount_xattrs import STATS_XATTR
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.mount.test_neighbouring_releases import LAST_RELEASE, ROOT
-from tidefs.tests.mount.test_released import AS_DATA
+from tidefs.tests.released.source import FIRST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
-
-DAY_S = 1
 
 
 @pytest.fixture
 def short_days(stage):
-    """The last release, whose metaservers forget the log of a client that has not used it for a
-    day, also while that lives; and days are of a second."""
-    packed = subprocess.run(
-        ["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=False
-    )
-    if packed.returncode != 0:
-        pytest.skip(f"this tree came without its history: {packed.stderr.decode().strip()}")
-    folder = stage / "last-release"
-    with tarfile.open(fileobj=BytesIO(packed.stdout)) as tree:
-        tree.extractall(folder / "tidefs", **AS_DATA)
+    """Release 0.1, whose metaservers forget the log of a live client that has not used it for a
+    day. The day is shortened to a millisecond."""
+    folder = unpack(FIRST_RELEASE, stage / "first-release")
     limits = folder / "tidefs/fs/limits.py"
     text = limits.read_text()
     assert "MODLOG_KEPT_MS = 24 * 3_600_000" in text
-    limits.write_text(
-        text.replace("MODLOG_KEPT_MS = 24 * 3_600_000", f"MODLOG_KEPT_MS = {DAY_S}_000")
-    )
+    limits.write_text(text.replace("MODLOG_KEPT_MS = 24 * 3_600_000", "MODLOG_KEPT_MS = 1"))
     return folder
 
 
@@ -49,7 +36,6 @@ def test_a_mount_that_changed_nothing_for_a_day_loses_nothing(stage, short_days)
         (mount / "folder" / f"before{number}").write_bytes(b"before")
     kept = (mount / "folder" / "before0").open("r+b")
     os.fsync(kept.fileno())
-    threading.Event().wait(1.5 * DAY_S)
     here.call("volume", "list", here.folder)  # somebody comes, and goes
     kept.write(b"after!")
     kept.flush()
@@ -92,7 +78,7 @@ def test_files_may_be_closed_and_removed_while_they_are_told_of(make_cluster):
     assert os.listdir(mount) == []
 
 
-def test_a_close_says_that_the_quota_is_used_up(make_cluster, tidefs_command):
+def test_a_close_says_that_the_quota_is_used_up(make_cluster, tidefs_command, wait_until):
     """Mail is appended under a lock of fcntl(2), as its deliverers do."""
     cluster = make_cluster()
     tidefs_command("volume", "create", cluster.folder, "post", "--quota", "100KiB")
@@ -100,6 +86,6 @@ def test_a_close_says_that_the_quota_is_used_up(make_cluster, tidefs_command):
     mailbox = os.open(mount / "post" / "mbox", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     fcntl.lockf(mailbox, fcntl.LOCK_EX)
     os.write(mailbox, b"m" * 151_000)
-    threading.Event().wait(0.3)  # it is being committed
+    wait_until(lambda: "Commit" in json.loads(os.getxattr(mount, STATS_XATTR))["round_trips"])
     with pytest.raises(OSError, match="quota"):
         os.close(mailbox)

@@ -1,43 +1,26 @@
-"""Servers and clients of the last release and of this one work together, in both directions.
-
-The last release is taken from the history of this repository.
-"""
+"""Servers and clients of an earlier release and of this one work together, in both directions."""
 
 import fcntl
 import os
 import signal
-import subprocess
-import tarfile
 import threading
-from io import BytesIO
-from pathlib import Path
 
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.mount.test_released import AS_DATA
+from tidefs.tests.released.source import RELEASES, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
-ROOT = Path(__file__).parents[2]
-LAST_RELEASE = "a6bf3d9"
 MODES = ["strict", "nfs", "afs", "uncached"]
 LARGE = bytes(range(256)) * 4096
 
 
-@pytest.fixture(scope="module")
-def last_release(tmp_path_factory):
-    """A folder in which Python finds the last release."""
-    packed = subprocess.run(
-        ["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=False
-    )
-    if packed.returncode != 0:
-        pytest.skip(f"this tree came without its history: {packed.stderr.decode().strip()}")
-    folder = tmp_path_factory.mktemp("last-release")
-    with tarfile.open(fileobj=BytesIO(packed.stdout)) as tree:
-        tree.extractall(folder / "tidefs", **AS_DATA)
-    return folder
+@pytest.fixture(scope="module", params=RELEASES)
+def last_release(request, tmp_path_factory):
+    """A directory in which Python finds an earlier release."""
+    return unpack(request.param, tmp_path_factory.mktemp("last-release"))
 
 
 @pytest.fixture(scope="module", params=["last servers", "these servers"])

@@ -2,21 +2,14 @@
 
 import json
 import os
-import threading
-import time
 
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
-from tidefs.fs.limits import MIB, SPACE_TRUST_MS
+from tidefs.fs.limits import MIB
 from tidefs.tests.conftest import call
+from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
-
-SOON_S = 5
-"""Longer than a close takes to be told, and its room to be given back."""
-STANDS_STILL_S = 0.5
-"""A question that takes so long was held up: then a close may be told after an answer that is
-believed for a while."""
 
 SENT_AT_ONCE = ["uncached", "nfs", "strict", "afs"]
 """The modes in which a mount does not append a moment later."""
@@ -49,15 +42,8 @@ def free_bytes(path):
 
 
 def wait_free(path, expected):
-    """Until df(1) shows that much; it is asked again and again, as a person would."""
-    asked_s = time.monotonic()
-    until_s = asked_s + SOON_S
-    while free_bytes(path) < expected:
-        threading.Event().wait(0.05)
-        before_s, asked_s = asked_s, time.monotonic()
-        if asked_s - before_s > STANDS_STILL_S:
-            until_s = asked_s + SOON_S + SPACE_TRUST_MS / 1000
-        assert asked_s < until_s, "df shows old numbers"
+    """Poll until df(1) shows that much free space."""
+    wait_until(lambda: free_bytes(path) >= expected)
 
 
 def write(path, content):

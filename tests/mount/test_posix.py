@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.options import DriverName
+from tidefs.fs import linux
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs, needs_fuse
 from tidefs.tests.mount.posix import (
@@ -36,20 +37,20 @@ ANNE, BERT = 1001, 1002
 TEAM = 3000
 
 
-@pytest.fixture(scope="module")
-def mounts(tmp_path_factory, _clean_machine):
-    """One cluster, mounted by each driver when it is wanted: here as by default, and there by
-    somebody who looks each time. Paths are relative: other users may not come from above."""
+@pytest.fixture(scope="module", params=["strict", "nfs"])
+def mounts(request, tmp_path_factory, _clean_machine):
+    """One cluster, mounted twice by each driver on demand: in the mode under test, and in a mode
+    that never shows stale data. Paths are relative: other users cannot search the parent."""
     folder = tmp_path_factory.mktemp("posix")
     folder.chmod(0o755)
     stage = Stage(folder)
-    cluster = LiveCluster(folder / "cluster")
-    cluster.up("--chunkservers", 1, "--replicas", 1)
+    cluster = LiveCluster(folder / "cluster").start()
+    modes = {"here": request.param, "there": "strict" if request.param == "strict" else "uncached"}
     made: dict[DriverName, tuple[Path, Path]] = {}
 
     def get(driver):
         if driver not in made:
-            for name, mode in (("here", "nfs"), ("there", "uncached")):
+            for name, mode in modes.items():
                 options = f"driver={driver},suid,dev,mode={mode}"
                 cluster.mount(f"{driver}-{name}", "-o", options)
             made[driver] = Path(f"{driver}-here"), Path(f"{driver}-there")
@@ -205,7 +206,7 @@ def allocate(path):
 def copy(path):
     path.with_name("source").write_bytes(b"x")
     with open(path.with_name("source"), "rb", 0) as source, open(path, "r+b", 0) as target:
-        os.copy_file_range(source.fileno(), target.fileno(), 1)
+        linux.copy_file_range(source.fileno(), target.fileno(), 1)
 
 
 CHANGES = {

@@ -6,18 +6,14 @@ import select
 import shutil
 import signal
 import subprocess
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from tidefs.fs import linux
 from tidefs.fs.limits import INLINE_MAX_BYTES
 
 pytestmark = pytest.mark.mount
-
-
-TOLD_WITHIN_S = 3
-"""So long the leader may take to hear of a damage; where none was found, it is waited in vain."""
 
 
 @pytest.fixture
@@ -28,9 +24,9 @@ def noise():
 
 def kill_and_wait(*pids):
     """kill -9, and wait until they are gone."""
-    descriptors = [os.pidfd_open(pid) for pid in pids]
+    descriptors = [linux.pidfd_open(pid) for pid in pids]
     for descriptor in descriptors:
-        signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        linux.pidfd_send_signal(descriptor, signal.SIGKILL)
     for descriptor in descriptors:
         assert select.select([descriptor], [], [], 30)[0], "a killed process is still there"
         os.close(descriptor)
@@ -87,7 +83,7 @@ def test_a_write_of_another_mode_is_seen_too(make_cluster):
         assert (cached / "file").read_bytes() == b"FROM the cached one"
 
 
-def test_a_flipped_bit_is_never_read(make_cluster, noise):
+def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
     cluster = make_cluster(chunkservers=3, replicas=3)
     point = cluster.mount()
     content = noise(1_000_000)
@@ -96,7 +92,11 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise):
         handle.flush()
         os.fsync(handle.fileno())
     # Which copy is read first is not promised, so each is the damaged one in turn.
-    told, damaged = [], []
+    damaged = []
+
+    def reported():
+        return [text for text in cluster.status()["problems"] if "bad block" in text]
+
     for name in ("chunk-1", "chunk-2", "chunk-3"):
         cluster.umount(point)
         cluster.down()
@@ -105,12 +105,9 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise):
         cluster.up()
         point = cluster.mount()
         assert (point / "file").read_bytes() == content, f"with a bit flipped on {name}"
-        until_s = time.monotonic() + TOLD_WITHIN_S
-        while not told and time.monotonic() < until_s:
-            told = [text for text in cluster.status()["problems"] if "bad block" in text]
-        if told:
+        if ", block at " in (cluster.folder / name / "log").read_text():
             break
-    assert told, "status tells of the damage"
+    told = wait_until(reported)
     assert any(f"on {name}," in told[0] for name in damaged)
     assert "offset" in told[0]
 

@@ -9,18 +9,45 @@ import json
 import os
 import stat
 import tarfile
+import time
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.released.source import AS_DATA, RELEASES
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
-# Python 3.11.2, which Debian 12 has, knows no filters (tarfile, "Extraction filters").
-AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
+ARCHIVES = Path(__file__).parents[1] / "released"
 
-RELEASED = sorted((Path(__file__).parents[1] / "released").glob("*.tar.xz"))
+SHIFTED_CLOCK = """
+import time
+
+real_ns = time.time_ns
+time.time_ns = lambda: real_ns() + {shift_ns}
+"""
+
+
+def extract(release, folder):
+    """Unpack the stored cluster of a release; returns its ``expected.json``."""
+    with tarfile.open(ARCHIVES / f"{RELEASES[release]}.tar.xz") as packed:
+        packed.extractall(folder, **AS_DATA)
+    return json.loads((folder / "expected.json").read_text())
+
+
+def clock_at(unix_s, folder):
+    """A PYTHONPATH with which the time of day in new processes continues from ``unix_s``."""
+    folder.mkdir()
+    shift_ns = unix_s * 10**9 - time.time_ns()
+    (folder / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(shift_ns=shift_ns))
+    return folder
+
+
+def digests(root, paths):
+    """The SHA-256 of each of these files below ``root``."""
+    return {path: hashlib.sha256((root / path).read_bytes()).hexdigest() for path in paths}
 
 
 def shown(root):
@@ -54,11 +81,9 @@ def described(path):
     return facts
 
 
-@pytest.mark.parametrize("archive", RELEASED, ids=lambda path: path.name.split(".")[0])
-def test_a_folder_of_an_earlier_release_opens_whole(archive, stage, wait_until):
-    with tarfile.open(archive) as packed:
-        packed.extractall(stage, **AS_DATA)
-    expected = json.loads((stage / "expected.json").read_text())["files"]
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
+    expected = extract(release, stage)["files"]
     cluster = LiveCluster(stage / "cluster")
     cluster.up()
 
@@ -84,3 +109,28 @@ def test_a_folder_of_an_earlier_release_opens_whole(archive, stage, wait_until):
     wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
     (found,) = mount.glob(".trash/*/日本/new")
     assert found.read_bytes() == b"new" * 10_000
+
+
+def test_snapshots_trash_and_offline_changes_of_release_0_2_survive(stage):
+    """The stored trash expires after 60 days, so the test runs on the day of the archive."""
+    expected = extract("0.2", stage)
+    cluster = LiveCluster(stage / "cluster", clock_at(expected["made"] + 60, stage / "clock"))
+    cluster.up()
+    mount = cluster.mount()
+    retained = [*mount.glob(".trash/**/*"), *mount.glob("a/.snapshots/**/*")]
+    files = [str(path.relative_to(mount)) for path in retained if is_regular(path)]
+    assert digests(mount, files) == expected["hidden"]
+
+    cache = stage / "cache"
+    (cache / "MOUNTPOINT+alone").rename(cache / f"{quote(str(stage / 'laptop'), safe='')}+alone")
+    laptop = cluster.mount("laptop", "--mode", "coda", "-o", f"cache_dir={cache}")
+    cluster.call("reconnect", laptop)
+    assert digests(mount, expected["offline"]) == expected["offline"]
+    assert json.loads(cluster.call("conflicts", "list", laptop, "--json").stdout)["conflicts"] == []
+    assert digests(mount, expected["hidden"]) == expected["hidden"]
+    cluster.call("fsck", cluster.folder, "--read")
+
+
+def is_regular(path):
+    """Whether a path is a regular file; symbolic links are not followed."""
+    return stat.S_ISREG(path.lstat().st_mode)

@@ -15,7 +15,7 @@ from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import AT_CLUSTER_VERSION_1, LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
 
@@ -59,11 +59,12 @@ def programs():
         program.process.communicate()
 
 
-def test_servers_and_clients_are_replaced_one_by_one(programs, stage, wait_until):
+@pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, LAST_RELEASE])
+def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
     """Clients of both releases use the cluster meanwhile: over TCP, and from its folder. Then it
     is closed while files are used."""
-    last, this = unpack(LAST_RELEASE, stage / "last"), None
-    old, new = (LiveCluster(stage / "cluster", release) for release in (last, this))
+    last, this = unpack(release, stage / "last"), None
+    old, new = (LiveCluster(stage / "cluster", one) for one in (last, this))
     old.up("--metaservers", 3, "--chunkservers", 3)
     ports = [member.port for member in read(old.folder).of(METASERVER)]
     source = ",".join(f"127.0.0.1:{port}" for port in ports)

@@ -13,16 +13,21 @@ import tarfile
 from pathlib import Path
 
 FOLDER = Path(__file__).with_suffix("")
-LAST_RELEASE = "fe62501"
+RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c"}
+"""The commit of each earlier release, the oldest first (docs/operations.md, "Releases")."""
+FIRST_RELEASE, LAST_RELEASE = "0.1", "0.2"
+AT_CLUSTER_VERSION_1 = "fe62501"
+"""A commit between 0.1 and 0.2. No numbered release has this cluster version as its newest."""
 PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
 # Python 3.11.2, which Debian 12 has, knows no filters (tarfile, "Extraction filters").
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 
-def unpack(commit, folder):
-    """Put the package ``tidefs`` of a release into ``folder``, which is then its PYTHONPATH."""
-    with tarfile.open(FOLDER / f"{commit}.tar.xz") as packed:
+def unpack(release, folder):
+    """Put the package ``tidefs`` of a release number, or of a commit, into ``folder``, which is
+    then its PYTHONPATH."""
+    with tarfile.open(FOLDER / f"{RELEASES.get(release, release)}.tar.xz") as packed:
         packed.extractall(folder, **AS_DATA)
     return folder
 

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tidefs.client.modes import MODES
 from tidefs.tests.depth import deep
 
 RUN = Path(__file__).with_name("run.py")
@@ -17,14 +18,22 @@ def run(*arguments: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, check=False, capture_output=True, text=True)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(300)
 def test_some_seeds_pass_twice_with_the_same_trace():
     seeds = deep(8)
     done = run("--seeds", str(seeds), "--twice-every", "4")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
     assert f"{-(-seeds // 4)} of them run twice with the same trace" in done.stdout
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("mode", MODES)
+def test_seeds_pass_in_every_mode(mode):
+    seeds = deep(3)
+    done = run("--mode", mode, "--seeds", str(seeds), "--jobs", "1", "--twice-every", "0")
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
+    assert f"{seeds} seeds passed" in done.stdout
 
 
 def test_a_trace_of_one_seed_is_written(tmp_path):

@@ -21,6 +21,19 @@ FUTURE = "from __future__ import annotations"
 REAL_PORTS = {"RealClock", "RealRandomness", "RealDisk", "RealNetwork"}
 BUILDERS_OF_PORTS = ("*/server.py", "client/mount/process.py", "deploy/*", "fs/ports/*")
 
+MAY_PAUSE = ("tests/waiting.py", "tests/test_patient_clock.py", "tests/bench/")
+
+NOT_IN_EVERY_BUILD = {
+    "os.RWF_NOWAIT",
+    "os.copy_file_range",
+    "os.getrandom",
+    "os.memfd_create",
+    "os.pidfd_open",
+    "signal.pidfd_send_signal",
+    "socket.TCP_NOTSENT_LOWAT",
+}
+"""CPython omits these when it is built against glibc 2.17."""
+
 BANNED_CALLS = {
     "time.sleep": "wait for what you wait for: an event, a deadline of trio, a process",
     "print": "people are spoken to through click, logs through fs.log",
@@ -178,12 +191,32 @@ def test_banned_calls():
 
 def test_tests_do_not_sleep():
     wrong = [
-        f"{name}:{line}"
+        f"{name}:{node.lineno}"
         for name in modules("tests")
-        for line, what in calls(name)
-        if what == "time.sleep"
+        if not name.startswith(MAY_PAUSE)
+        for node in nodes(name)
+        if isinstance(node, ast.Call) and is_sleep(node)
     ]
     assert not wrong, "wait for a condition instead"
+
+
+def is_sleep(call: ast.Call) -> bool:
+    """Whether it is ``time.sleep``, or a wait for an event that nothing can set."""
+    match call.func:
+        case ast.Attribute(ast.Call(func=made), "wait") if call.args:
+            return dotted(made) == "threading.Event"
+    return dotted(call.func) == "time.sleep"
+
+
+def test_names_that_some_builds_of_python_lack_come_from_one_module():
+    wrong = [
+        f"{name}:{node.lineno} uses {dotted(node)}"
+        for name in modules()
+        if name != "fs/linux.py"
+        for node in nodes(name)
+        if isinstance(node, ast.Attribute) and dotted(node) in NOT_IN_EVERY_BUILD
+    ]
+    assert not wrong, "use fs/linux.py"
 
 
 def test_no_bare_except_and_no_assert_false():

@@ -7,8 +7,6 @@ import trio
 from tidefs.deploy.admin.rpc_client import Way, run_with_client
 from tidefs.deploy.commands.locks import lock_reports
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
-from tidefs.deploy.local_cluster.cluster_file import Shape
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import LOCK_END, NAMES_LOOKED_AT_MAX
 from tidefs.fs.messages.locks import Lock, LockKind, SetLock
@@ -79,12 +77,7 @@ class Session:
 @pytest.fixture
 def group(stage):
     """Runs work with two sessions, and then something while they live."""
-    shape = Shape(metaservers=1, chunkservers=1, replicas=1, tcp=True)
-    made, _ = open_or_create(make_folder(stage / "cluster"), shape)
-    with (made.folder / "cluster.toml").open("a") as file:
-        file.write('[metaserver]\nsession_lease = "10m"\n')
-    cluster = LiveCluster(made.folder)
-    cluster.up()
+    cluster = LiveCluster(stage / "cluster").start(session_lease="10m")
     addresses = cluster.status()["servers"][0]["addresses"]
 
     def run(work):

@@ -27,8 +27,8 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.metaserver.live import PATIENCE_S, Metaserver
-from tidefs.tests.metaserver.released import unpack_release
 from tidefs.tests.metaserver.state.test_determinism import busy_log
+from tidefs.tests.released import source
 from tidefs.tests.tidy.packages import ROOT
 
 APPLY = """
@@ -51,7 +51,7 @@ sys.stdout.buffer.write(pack(digests))
 @pytest.fixture(scope="module")
 def first_release(tmp_path_factory):
     """Applies packed entries in the first release: the digests after each."""
-    path = unpack_release(tmp_path_factory.mktemp("released"))
+    path = source.unpack(source.FIRST_RELEASE, tmp_path_factory.mktemp("released"))
 
     def run(entries):
         return subprocess.run(
