@@ -7,6 +7,8 @@ from .messages.base import Message
 MODE_XATTR = b"user.tidefs.mode"
 """The extended attribute that sets the caching mode of a directory and everything below it. It is
 sent with the attributes below, not stored with the other extended attributes."""
+SECTOR_BYTES = 512
+"""The unit of st_blocks (stat(2))."""
 
 
 class Kind(IntEnum):
@@ -45,6 +47,12 @@ class Attributes(Message):
     data_version: int
     has_xattrs: bool = True  # False: it has neither extended attributes nor an access control list
     caching: str = ""  # the caching mode that was set for this directory
+
+
+def occupied_bytes(size: int, stored_bytes: int) -> int:
+    """The space that st_blocks shows, in whole sectors. ``stored_bytes`` is an upper bound that
+    counts whole chunks."""
+    return -(-min(stored_bytes, size) // SECTOR_BYTES) * SECTOR_BYTES
 
 
 def was_only_marked(before: Attributes, now: Attributes) -> bool:

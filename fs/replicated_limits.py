@@ -25,6 +25,10 @@ FILE_MAX_BYTES = 1 << 53
 VOLUME_NAME_MAX = 64  # characters
 VOLUMES_MAX = 1_000  # searched for a name, and listed in one reply
 
+# Background work of cluster version 3: some milliseconds of CPU in each entry.
+MIGRATED_AT_ONCE = 400  # records
+PROPAGATED_AT_ONCE = 400  # directories
+
 # Snapshots. To read from one takes a lookup for each one after it that has changes.
 SNAPSHOTS_MAX = 1_000
 SCHEDULED_MAX = 400  # of a kind, and of one directory

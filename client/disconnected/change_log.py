@@ -26,7 +26,7 @@ from ...fs.messages.base import as_sent
 from ...fs.messages.meta import Change, RemoveDirectory, Unlink
 from ...metaserver.state import keys
 from ...metaserver.state.kv import KeyValue
-from ...metaserver.state.tables.inodes import Inode
+from ...metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .logged import inodes_of, place_freed_by, request_of
 from .optimise import Trails

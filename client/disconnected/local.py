@@ -12,7 +12,7 @@ from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ...metaserver.state import keys
-from ...metaserver.state.tables.inodes import decoded
+from ...metaserver.state.tables.inode import decoded
 from .change_log import ChangeLog
 from .conflicts import Conflict, Conflicts, Kind
 from .connectivity import Connectivity, State

@@ -42,7 +42,7 @@ from ...fs.messages.meta import (
     SetXattr,
     Unlink,
 )
-from ...metaserver.state.tables.inodes import Inode
+from ...metaserver.state.tables.inode import Inode
 from .logged import directories_of, inodes_of, request_of, subject_of, with_request
 from .records import LoggedChange
 

@@ -1,7 +1,8 @@
 """What is stored on this machine for disconnected operation, beside the tree itself. Pure.
 
 All of it is in one key-value store (`journal.py`), and so are the tables of the state machine
-(`metaserver/state/keys.py`), which use other prefixes:
+(`metaserver/state/keys.py`). The state shares only the prefixes ``A``, ``C`` and ``V``, for tables
+that are empty in a client:
 
 | key                    | value (codec.pack)                                                |
 |------------------------|-------------------------------------------------------------------|
@@ -44,6 +45,10 @@ SENT = b"V"
 SETTINGS = b"S"
 WANTED = b"W"
 XATTRS = b"X"
+
+STATE_VERSION = 2
+"""The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
+writes names without the back references of version 3."""
 
 FIRST_LOCAL_INODE = 1 << 55
 """Inodes that are created here get numbers from there on. The servers count from 1, and a node of

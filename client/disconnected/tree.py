@@ -27,8 +27,7 @@ from ...metaserver.state import keys
 from ...metaserver.state.kv import KeyValue
 from ...metaserver.state.machine import State
 from ...metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
-from ...metaserver.state.tables.inodes import UNCOUNTED, Inode
-from ...metaserver.state.versions import NEWEST
+from ...metaserver.state.tables.inode import UNCOUNTED, Inode
 from . import records
 
 INODES_END = 1 << 56
@@ -65,7 +64,7 @@ class Tree:
         """The directory at the mount point. Like the root it needs no name."""
         self.state = State(kv)
         self.tables = self.state.tables
-        self.tables.totals.version = NEWEST
+        self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
         self.changed_here: Callable[[int], bool] = lambda inode: False
         """Whether an inode has changes that no server knows. What the servers say of it is older

@@ -109,6 +109,7 @@ def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until room is needed"
     yield from draining.notes(leader)
+    yield from leader.migration.notes()
     if note := view.storage_note():
         yield note
 
@@ -230,6 +231,7 @@ def _problems(leader: Leader, view: MemberView, incidents: IncidentLog) -> list[
     problems += [_damage(incident, leader) for incident in recent[:INCIDENTS_TOLD]]
     if len(recent) > INCIDENTS_TOLD:
         problems.append(f"{len(recent) - INCIDENTS_TOLD} more bad blocks were found")
+    problems += leader.migration.problems()
     problems += [problem] if (problem := view.storage_problem()) else []
     if leader.driver.space is not None:
         room = leader.driver.space.room()

@@ -34,6 +34,7 @@ from ..state.effects import (
 from ..state.entries import FormatCluster
 from ..state.machine import State
 from .corrections import Corrections
+from .migration import Migration
 from .mutations import Mutations
 from .snapshot_schedule import SnapshotKeeper
 from .snapshots import SnapshotMaker
@@ -85,13 +86,14 @@ class Leader:
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
         self.snapshots = SnapshotMaker(state, driver, clock, self.coherence, self.chunks)
         self.snapshot_keeper = SnapshotKeeper(
-            state, driver, ports.clock, self.coherence, self.snapshots
+            state, driver, driver.group_clock, self.coherence, self.snapshots
         )
+        self.migration = Migration(state, driver)
         self.corrections = Corrections(driver, self.coherence)
         self.trash = TrashKeeper(
             state,
             driver,
-            ports.clock,
+            driver.group_clock,
             self.chunks,
             config.trash // 1000,
             self.sessions.orphans.wake,
@@ -124,6 +126,7 @@ class Leader:
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_keeper.run)
             nursery.start_soon(self.trash.run)
+            nursery.start_soon(self.migration.run)
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]

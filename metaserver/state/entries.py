@@ -269,6 +269,16 @@ class EmptyBin(Request[Done]):
     epoch: int
 
 
+@method(0x0330)
+class Migrate(Request[Done]):
+    """Continue the migration to cluster version 3. Nothing happens when it is complete."""
+
+
+@method(0x0331)
+class PropagateSizes(Request[Done]):
+    """Report the changed sizes of some directories to their parents."""
+
+
 @method(0x0328)
 class DrainServers(Request[Done]):
     """All replicas of these chunkservers are to be moved to others, or need not be."""
@@ -304,6 +314,8 @@ INTERNAL_METHODS = frozenset(
         UseToken,
         CopyOnWrite,
         EmptyBin,
+        Migrate,
+        PropagateSizes,
         CorrectRecords,
         Reconnect,
         CorrectCounts,

@@ -25,7 +25,7 @@ from .kv import KeyValue
 
 _KEPT = frozenset(
     key[0] for key in (keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE)
-) | {keys.MAP[0], keys.SPANS[0]}
+) | {keys.MAP[0], keys.SPANS[0], keys.BACK_REFERENCE[0]}
 """The tables that have files and their names."""
 _MAP = keys.MAP[0]
 _PREFIX_BYTES = len(keys.numbered(keys.KEPT, 0))

@@ -34,6 +34,16 @@
 | ``p`` chunk handle         | how often snapshots have kept that chunk   |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
 
+From cluster version 3 on:
+
+| key                             | value (codec.pack)                                  |
+|---------------------------------|-----------------------------------------------------|
+| 0x80 inode, directory, cookie   | the name, raw: see ``back_references.py``           |
+| 0x81 directory                  | TreeSize and its reported part: ``tree_sizes.py``   |
+| 0x82 directory                  | nothing: its size is not reported to its parent yet |
+| 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
+| 0x90 to 0x94                    | the trash: see ``trash/records.py``                 |
+
 A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
 The longest key is a name of 255 bytes behind 18 others; LMDB takes 511.
 """
@@ -78,6 +88,22 @@ LOCKED_BY = b"k"
 LOCK_COUNT = b"q"
 LOST = b"a"
 HELD_COUNT = b"j"
+
+# The letters are used up, or are prefixes of a client's own records.
+BACK_REFERENCE = b"\x80"
+TREE_SIZE = b"\x81"
+UNREPORTED = b"\x82"
+OWNER_USAGE = b"\x83"
+
+# 0x88 to 0x8f: quotas.
+
+TRASH_DIRECTORY = b"\x90"
+TRASH_ENTRY = b"\x91"
+TRASH_LINK = b"\x92"
+TRASH_HOUR = b"\x93"
+TRASH_INODE = b"\x94"
+
+# 0x98 to 0x9f: snapshots.
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

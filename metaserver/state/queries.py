@@ -32,7 +32,7 @@ from .records import (
 )
 from .tables.catalog import Tables
 from .tables.chunks import INDEX_END, NO_CUT
-from .tables.inodes import Inode, decoded
+from .tables.inode import Inode, decoded
 from .tables.volumes import described
 
 

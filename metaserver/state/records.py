@@ -128,3 +128,11 @@ class Totals(msgspec.Struct):
     """The longest lease that a living session may have; 0: unknown."""
     snapshot: int = 0
     """The number of the last snapshot."""
+    migration: bytes = b""
+    """The last key that the migration to version 3 has visited."""
+    migrated: int = 0
+    """How many records it has visited."""
+    migrated_index: int = 0
+    """The index of the entry that completed it; 0: none has."""
+    trash_directory: int = 0
+    """The number of the last directory in the trash."""

@@ -25,7 +25,7 @@ from .history import Past
 from .kv import KeyValue
 from .needs import NEEDS, Need, Needed
 from .tables.catalog import Tables
-from .tables.inodes import Inode, decoded
+from .tables.inode import Inode, decoded
 from .tables.xattrs import Xattrs
 
 _STICKY = 0o1000

@@ -18,7 +18,7 @@ from .history import SnapshotRecord
 from .machine import State
 from .snapshot_reads import snapshot_with
 from .tables.dentries import Dentry
-from .tables.inodes import Inode
+from .tables.inode import Inode
 
 _COMPARED = (keys.DENTRY, keys.INODE, keys.XATTR)
 """Bytes need no look: with them the version of an inode changes."""

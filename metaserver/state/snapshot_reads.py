@@ -29,7 +29,7 @@ from .machine import State
 from .records import FileChunk
 from .tables.chunks import NO_CUT
 from .tables.dentries import FIRST_COOKIE, printable
-from .tables.inodes import Inode
+from .tables.inode import Inode
 from .trash_reads import read_trash
 
 M = TypeVar("M", bound=Message)

@@ -20,7 +20,7 @@ from .keys import NUMBER_MAX
 from .machine import State
 from .operations.trash import bin_with
 from .tables.dentries import FIRST_COOKIE, printable
-from .tables.inodes import Inode
+from .tables.inode import Inode
 from .tables.trash import BIN_NS, Bin, in_bin
 
 _MARCH_0_TO_1970 = 719_468

@@ -8,10 +8,10 @@ the log raises it (``RaiseVersion``) when all members have reported that they kn
 | version | from then on |
 |---|---|
 | 0 | the first release |
-| 1, 2 | the rules below that have this number |
+| 1, 2, 3 | the rules below that have this number |
 """
 
-NEWEST = 2
+NEWEST = 3
 """The newest version whose rules this release knows."""
 
 WALL_TIMES = 1
@@ -38,3 +38,8 @@ SNAPSHOTS = 2
 """There are snapshots, and a trash."""
 DRAINING = 2
 """The state says which chunkservers are to be emptied, and chunkservers can be forgotten."""
+
+BACK_REFERENCES = 3
+"""Each inode refers back to its names, and usage is counted for each directory and each owner. A
+migration adds these records (``operations/migration.py``). Features that need them begin with its
+end: ``Totals.migrated_index``."""

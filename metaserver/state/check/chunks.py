@@ -12,7 +12,7 @@ from ..records import ChunkRecord
 from ..tables.catalog import Tables
 from ..tables.chunk_map import END
 from ..tables.chunks import NO_CUT
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .finding import Finding, found, unchanged
 from .usage import Usage
 

@@ -10,7 +10,7 @@ from .. import keys
 from ..entries import RecordChange
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
-from ..tables.inodes import Inode, decoded
+from ..tables.inode import Inode, decoded
 from .finding import Finding, found, unchanged
 from .restore import restored
 

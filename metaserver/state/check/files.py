@@ -11,7 +11,7 @@ from ....fs.replicated_limits import CHUNKS_DROPPED_MAX
 from .. import keys
 from ..entries import RecordChange
 from ..tables.catalog import Tables
-from ..tables.inodes import UNCOUNTED, Inode, decoded
+from ..tables.inode import UNCOUNTED, Inode, decoded
 from .chunks import MappedChunk
 from .directories import Name, stray_lines
 from .finding import Finding, found

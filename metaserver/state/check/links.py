@@ -13,7 +13,7 @@ from ..entries import CorrectRecords, Reconnect, RecordChange
 from ..records import VolumeRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
-from ..tables.inodes import Inode, decoded
+from ..tables.inode import Inode, decoded
 from .finding import Finding, found
 from .tally import Tally
 

@@ -6,7 +6,7 @@ from ....fs.attributes import Kind
 from ..entries import Reconnect
 from ..keys import INODE, numbered
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode, decoded
+from ..tables.inode import Inode, decoded
 from .finding import Finding
 
 REMEMBERED_MAX = 100_000

@@ -6,7 +6,7 @@ from .. import keys
 from ..entries import RecordChange
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 
 
 def restored(tables: Tables, number: int, kind: Kind, directory: Inode | None) -> RecordChange:

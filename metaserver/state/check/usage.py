@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from ....fs.ids import ROOT
 from ..entries import CorrectCounts, RaiseNumbers, UsageChange
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .finding import Finding
 
 

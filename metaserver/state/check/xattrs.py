@@ -6,7 +6,7 @@ from ....fs import acl
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .finding import Finding
 
 REMOVE_IT = "`setfacl --remove-all` removes it from the file"

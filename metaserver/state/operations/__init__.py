@@ -12,6 +12,7 @@ from . import (  # noqa: F401
     create_unnamed,
     link,
     lock,
+    migration,
     mkdir,
     publish,
     punch,

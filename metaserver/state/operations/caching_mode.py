@@ -12,7 +12,7 @@ from ....fs.messages.meta import Node, XattrFlags
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import check_caching
 from .registry import Perform
 

@@ -12,7 +12,7 @@ from ....fs.replicated_limits import (
 )
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 
 MODE_END = 0o10000
 OWNER_END = 1 << 32

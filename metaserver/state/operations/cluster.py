@@ -19,6 +19,7 @@ from ..records import ServerRecord
 from ..tables.catalog import Tables, check_version
 from ..tables.dentries import FIRST_COOKIE
 from .checks import check_mode, check_owner
+from .migration import continue_migration
 from .registry import Perform, operation
 
 SERVER_END = 1 << 63
@@ -90,6 +91,7 @@ def raise_version(tables: Tables, request: RaiseVersion, payload: Buffer) -> Per
         check_version(request.version)  # its error ends this process, which must not continue
         tables.totals.version = max(tables.totals.version, request.version)
         tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
+        continue_migration(tables, context)  # a small cluster needs no further entry
         return Done()
 
     return perform

@@ -8,7 +8,7 @@ from ....fs.replicated_limits import CHUNK_BYTES, INLINE_MAX_BYTES
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.chunks import INDEX_END
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import check_size, check_time
 from .registry import Perform, operation
 from .resize import check_growth, resize

@@ -9,7 +9,7 @@ from ..effects import Context
 from ..entries import CorrectCounts, CorrectRecords, RaiseNumbers, Reconnect
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE, printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from ..versions import CORRECTIONS
 from .registry import Perform, operation
 

@@ -8,7 +8,7 @@ from ....fs.messages.meta import Create, Entry
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import already_exists, check_device, check_mode, check_name, check_owner
 from .new_inode import add_entry, make_inode
 from .registry import Perform, operation

@@ -14,7 +14,7 @@ from ..effects import Context
 from ..locks.ranges import LockRecord, carve, cover, replace
 from ..locks.wait_queue import NEWEST, Arbiter, resource_of
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import check_lock
 from .registry import Perform, session_operation
 

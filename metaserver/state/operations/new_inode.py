@@ -6,7 +6,7 @@ from ....fs.messages.meta import Entry
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from . import permissions
 from .checks import already_exists, check_mode, check_name, check_owner
 

@@ -6,7 +6,7 @@ The caller puts the inode.
 from ....fs import acl
 from ....fs.acl import Acl
 from ....fs.attributes import Kind
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from ..tables.xattrs import Xattrs
 
 CAPABILITY = b"security.capability"

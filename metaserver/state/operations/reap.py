@@ -6,7 +6,7 @@ from ....fs.messages.base import Done, Message
 from ..effects import ChunksDropped, Context
 from ..entries import Reap
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .registry import Perform, operation
 
 

@@ -10,7 +10,7 @@ from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import (
     already_exists,
     check_name,

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from ....fs.replicated_limits import CHUNK_BYTES
 from ..effects import ChunksDropped, Context, GrownOverCut
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 
 
 def check_growth(

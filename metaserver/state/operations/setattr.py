@@ -11,7 +11,7 @@ from ....fs.messages.base import Message
 from ....fs.messages.meta import Node, SetAttributes
 from ..effects import Context
 from ..tables.catalog import Tables
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import check_mode, check_owner, check_size, check_time
 from .permissions import kill_privileges, set_mode
 from .registry import Perform, operation

@@ -12,7 +12,7 @@ from ..entries import CopyOnWrite
 from ..history import SnapshotRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from ..versions import SNAPSHOTS
 from .checks import check_name
 from .registry import Perform, operation

@@ -9,7 +9,7 @@ from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import Dentry, printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .checks import check_name
 from .registry import Perform, operation
 from .trash import discard

@@ -11,7 +11,7 @@ from ..effects import Context
 from ..records import VolumeRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from ..tables.volumes import described
 from .checks import (
     already_exists,

@@ -10,7 +10,7 @@ from ....fs.replicated_limits import XATTR_VALUE_MAX_BYTES, XATTRS_PER_INODE_MAX
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..tables.inodes import Inode
+from ..tables.inode import Inode
 from .caching_mode import change_caching
 from .checks import check_xattr_name
 from .permissions import set_access

@@ -9,16 +9,20 @@ from ..history import History
 from ..kv import KeyValue
 from ..locks.table import Locks
 from ..records import Totals
-from ..versions import NEWEST
+from ..versions import BACK_REFERENCES, NEWEST
 from .accesses import Accesses
+from .back_references import BackReferences
 from .chunks import Chunks
 from .dentries import Names
 from .inline_data import InlineBytes
 from .inodes import Inodes
 from .modification_logs import ModificationLogs
+from .owner_usage import OwnerUsage
 from .servers import Servers
 from .sessions import Sessions
 from .trash import Trash
+from .tree_sizes import TreeSizes
+from .usage_counting import UsageCounting
 from .volumes import Volumes
 from .xattrs import Xattrs
 
@@ -32,8 +36,12 @@ class Tables:
         self.totals = _totals_in(packed)
         self.volumes = Volumes(kv, self.totals)
         self.history = history = History(kv)
-        self.inodes = Inodes(history, self.totals, self.volumes)
-        self.names = Names(history)
+        self.back_references = BackReferences(history)
+        self.sizes = TreeSizes(kv, self.back_references)
+        self.owners = OwnerUsage(kv)
+        self.usage = UsageCounting(kv, self.totals, self.back_references, self.sizes, self.owners)
+        self.inodes = Inodes(history, self.totals, self.volumes, self.usage)
+        self.names = Names(history, self.usage)
         self.xattrs = Xattrs(history)
         self.inline = InlineBytes(history, self.inodes)
         self.chunks = Chunks(history, self.inodes, self.totals)
@@ -45,10 +53,23 @@ class Tables:
         self.modlogs = ModificationLogs(kv, self.totals, self.sessions)
 
     def put_totals(self) -> None:
-        """Write the totals, at the end of each entry."""
+        """Write the totals and the buffered counters, at the end of each entry."""
+        self.sizes.counters.flush()
+        self.owners.counters.flush()
         totals = self.totals
         fields = msgspec.structs.astuple(totals)
         self.kv.put(keys.TOTALS, pack(fields[: _FIELDS.get(totals.version)]))
+
+
+def check_migrated(tables: Tables) -> None:
+    """NOT_SUPPORTED until the migration to cluster version 3 is complete."""
+    if tables.totals.migrated_index:
+        return
+    if tables.totals.version < BACK_REFERENCES:
+        why = "not all metaservers run release 0.3 or later: upgrade the others first"
+    else:
+        why = "the metadata is being migrated: `tidefs status` shows the progress"
+    raise TideError(Code.NOT_SUPPORTED, why)
 
 
 def applied_index_in(packed: bytes | None) -> int:
@@ -68,7 +89,11 @@ def check_version(version: int) -> None:
 
 
 _VERSION_AT = Totals.__struct_fields__.index("version")
-_FIELDS = {0: _VERSION_AT, 1: Totals.__struct_fields__.index("snapshot")}
+_FIELDS = {
+    0: _VERSION_AT,
+    1: Totals.__struct_fields__.index("snapshot"),
+    2: Totals.__struct_fields__.index("migration"),
+}
 """How many fields a version stores, because its releases read no others."""
 
 

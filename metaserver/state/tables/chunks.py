@@ -27,7 +27,8 @@ from ..history import History
 from ..records import ChunkRecord, FileChunk, Totals
 from ..versions import BOUNDED_DELETION
 from .chunk_map import END, ChunkMap
-from .inodes import Inode, Inodes
+from .inode import Inode
+from .inodes import Inodes
 
 NO_CUT = -1
 INDEX_END = END

@@ -18,7 +18,8 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.names import FoundName, FoundNames
 from .. import keys
 from ..kv import KeyValue
-from .inodes import Inode
+from .inode import Inode
+from .usage_counting import UsageCounting
 
 FIRST_COOKIE = 3
 
@@ -42,8 +43,9 @@ class Listed(NamedTuple):
 class Names:
     """All names of all directories."""
 
-    def __init__(self, kv: KeyValue) -> None:
+    def __init__(self, kv: KeyValue, usage: UsageCounting) -> None:
         self._kv = kv
+        self._usage = usage
 
     def find(self, directory: Inode, name: bytes) -> Dentry | None:
         """The entry of a name, or None."""
@@ -128,8 +130,10 @@ class Names:
         self._kv.put(keys.named(keys.DENTRY, directory.number, name), pack(dentry))
         listing_key = keys.paired(keys.LISTING, directory.number, cookie)
         self._kv.put(listing_key, pack((inode.number, name)))
+        self._usage.name_changes(inode.number, directory.number, cookie, name)
 
     def _leave(self, directory: Inode, dentry: Dentry) -> None:
+        self._usage.name_changes(dentry.inode, directory.number, dentry.cookie, None)
         if dentry.kind == Kind.DIRECTORY:
             directory.links -= 1
 

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 
 from .. import keys
 from ..kv import KeyValue
-from .inodes import Inode, Inodes
+from .inode import Inode
+from .inodes import Inodes
 
 
 class InlineBytes:

@@ -5,101 +5,33 @@ An orphan is an inode without a name. It is kept, with ``links`` 0, until it is 
 
 from collections.abc import Iterator
 
-import msgspec
-
-from ....fs.attributes import Attributes, Kind
-from ....fs.codec import pack, unpack
+from ....fs.attributes import Kind
+from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
-from ....fs.snapshot_inodes import is_in_snapshot
+from ....fs.snapshot_inodes import FIRST, is_in_snapshot
 from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from ..records import Totals
+from ..versions import BACK_REFERENCES
+from .inode import Inode, decoded
+from .usage_counting import UsageCounting
 from .volumes import Volumes
 
-_KINDS = {int(kind): kind for kind in Kind}
-
-UNCOUNTED = -1
-"""For an inode of a release that did not count extended attributes."""
-
 _LINKABLE = b"\1"
-
-
-class Inode(msgspec.Struct):
-    """The attributes of an inode (see ``Attributes``), and fields that clients do not need."""
-
-    number: int
-    kind: Kind
-    mode: int
-    links: int
-    uid: int
-    gid: int
-    device: int
-    size: int
-    stored_bytes: int
-    atime_ns: int
-    mtime_ns: int
-    ctime_ns: int
-    change: int = 1
-    data_version: int = 1  # never 0: that means "none known" in requests
-    parent: int = 0  # of a directory, for ``..``
-    next_cookie: int = 0  # of a directory: its next entry's, never used twice
-    chunks: int = 0  # of a file; it is inline while there is none
-    xattrs: int = UNCOUNTED
-    volume: int = ROOT  # the number of its root
-    caching: str = ""  # of a directory: the caching mode that was set for it
-
-    def attributes(self) -> Attributes:
-        """The present attributes, for clients."""
-        return Attributes(
-            self.number,
-            self.kind,
-            self.mode,
-            self.links,
-            self.uid,
-            self.gid,
-            self.device,
-            self.size,
-            self.stored_bytes,
-            self.atime_ns,
-            self.mtime_ns,
-            self.ctime_ns,
-            self.change,
-            self.data_version,
-            self.xattrs != 0,
-            self.caching,
-        )
-
-    @property
-    def is_mount_point(self) -> bool:
-        """Whether this is the root of a mounted volume, whose name must not be moved or removed."""
-        return self.number == self.volume != ROOT
-
-    @property
-    def mounted_in(self) -> int:
-        """For the root of a volume: the directory that it is mounted in, 0: it is not mounted."""
-        return 0 if self.parent == self.number else self.parent
-
-    def changed(self, time_ns: int) -> None:
-        """Note a change of the inode: ctime."""
-        self.ctime_ns = time_ns
-        self.change += 1
-
-    def data_changed(self, time_ns: int) -> None:
-        """Note a change of its content or its entries: mtime and ctime."""
-        self.mtime_ns = time_ns
-        self.data_version += 1
-        self.changed(time_ns)
 
 
 class Inodes:
     """All inodes, by number."""
 
-    def __init__(self, kv: KeyValue, totals: Totals, volumes: Volumes) -> None:
+    def __init__(
+        self, kv: KeyValue, totals: Totals, volumes: Volumes, usage: UsageCounting
+    ) -> None:
         self._kv = kv
         self._totals = totals
         self._volumes = volumes
+        self._usage = usage
 
     def get(self, number: int) -> Inode | None:
         """The inode, or None when it does not exist."""
@@ -110,7 +42,8 @@ class Inodes:
 
     def require(self, number: int) -> Inode:
         """The inode; STALE_HANDLE when it is gone, READ_ONLY for one in a snapshot."""
-        if is_in_snapshot(number):
+        # Earlier versions do not know the extended range of views, and members must agree.
+        if is_in_snapshot(number) and (number >= FIRST or self._totals.version >= BACK_REFERENCES):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         inode = self.get(number)
         if inode is None:
@@ -162,6 +95,7 @@ class Inodes:
 
     def put(self, inode: Inode) -> None:
         """Write an inode."""
+        self._usage.inode_changes(inode.number, inode)
         self._kv.put(keys.numbered(keys.INODE, inode.number), pack(inode))
 
     def set_stored(self, inode: Inode, stored_bytes: int) -> None:
@@ -216,10 +150,12 @@ class Inodes:
     def enter_trash(self, inode: Inode) -> None:
         """An orphan stays."""
         self._kv.delete(keys.numbered(keys.ORPHAN, inode.number))
+        self._usage.trash_changes(inode.number, is_trashed=True)
         self._kv.put(keys.numbered(keys.TRASHED, inode.number), b"")
 
     def leave_trash(self, inode: Inode) -> bool:
-        """An orphan is about to be deleted; whether it was in the trash."""
+        """An inode is about to be deleted or restored; whether it was in the trash."""
+        self._usage.trash_changes(inode.number, is_trashed=False)
         return self._kv.delete(keys.numbered(keys.TRASHED, inode.number))
 
     def drop_orphan(self, inode: Inode) -> None:
@@ -228,16 +164,10 @@ class Inodes:
         self._totals.inodes -= 1
         self._volumes.count(inode.volume, inodes=-1)
         self._kv.delete(keys.numbered(keys.ORPHAN, inode.number))
+        self._usage.inode_changes(inode.number, None)
         self._kv.delete(keys.numbered(keys.INODE, inode.number))
 
     def all(self) -> Iterator[Inode]:
         """Every inode, by number."""
         for _, packed in self._kv.scan(keys.INODE):
             yield decoded(packed)
-
-
-def decoded(packed: bytes) -> Inode:
-    """A record of the table."""
-    fields = unpack(packed)
-    fields[1] = _KINDS[fields[1]]
-    return Inode(*fields)

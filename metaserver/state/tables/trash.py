@@ -27,7 +27,8 @@ from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from .dentries import Dentry, Listed, Names
-from .inodes import Inode, Inodes, decoded
+from .inode import Inode, decoded
+from .inodes import Inodes
 from .volumes import Volumes
 from .xattrs import Xattrs
 

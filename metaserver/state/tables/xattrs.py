@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from .. import keys
 from ..kv import KeyValue
-from .inodes import UNCOUNTED, Inode
+from .inode import UNCOUNTED, Inode
 
 
 class Xattrs:

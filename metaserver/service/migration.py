@@ -1,0 +1,90 @@
+"""The leader's background work on the records of cluster version 3: the migration, and the
+propagation of directory sizes."""
+
+import logging
+from collections.abc import Iterator
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.log import Once
+from ...fs.process.quantities import format_size
+from ..replication.driver import Driver
+from ..state.entries import Migrate, PropagateSizes
+from ..state.machine import State
+from ..state.versions import BACK_REFERENCES
+
+POLL_S = 1
+PROPAGATIONS_PER_ROUND = 8
+BYTES_PER_RECORD = 200
+"""An upper estimate of the disk space for each visited record, in the state and its checkpoints."""
+
+log = logging.getLogger(__name__)
+
+
+class Migration:
+    """Proposes one entry at a time, so the requests of clients are applied in between."""
+
+    def __init__(self, state: State, driver: Driver) -> None:
+        self._state = state
+        self._driver = driver
+        self._once = Once(log)
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            try:
+                await self._migrate()
+                await self._propagate()
+            except TideError as error:
+                if error.code is Code.NOT_LEADER:
+                    raise
+                self._once.warn(error.code.name, "background work on metadata waits: %s", error)
+            await trio.sleep(POLL_S)
+
+    async def _migrate(self) -> None:
+        while self._is_in_progress and not self._missing_bytes():
+            await self._driver.perform(Migrate())
+            if not self._is_in_progress:
+                log.info("the migration to cluster version %d is complete", BACK_REFERENCES)
+
+    async def _propagate(self) -> None:
+        """Under load the sizes never settle, so each round is bounded."""
+        for _ in range(PROPAGATIONS_PER_ROUND):
+            if self._state.tables.sizes.is_settled:
+                return
+            await self._driver.perform(PropagateSizes())
+
+    @property
+    def _is_in_progress(self) -> bool:
+        totals = self._state.totals
+        return totals.version >= BACK_REFERENCES and not totals.migrated_index
+
+    @property
+    def _records_left(self) -> int:
+        """An estimate: one name for each inode."""
+        totals = self._state.totals
+        return max(1, 2 * totals.inodes - totals.migrated)
+
+    def _missing_bytes(self) -> int:
+        if self._driver.space is None:
+            return 0
+        spare_bytes = self._driver.space.room().spare_bytes
+        return max(0, self._records_left * BYTES_PER_RECORD - spare_bytes)
+
+    def notes(self) -> Iterator[str]:
+        """The progress, for `tidefs status`."""
+        if self._is_in_progress:
+            done = self._state.totals.migrated
+            yield (
+                f"the metadata is being migrated to cluster version {BACK_REFERENCES}:"
+                f" {100 * done // (done + self._records_left)} % done; files can be used meanwhile"
+            )
+
+    def problems(self) -> Iterator[str]:
+        """What stops the migration, for `tidefs status`."""
+        if self._is_in_progress and (missing_bytes := self._missing_bytes()):
+            yield (
+                "the migration of the metadata is paused, because the disk of the leading"
+                f" metaserver is too full: free {format_size(missing_bytes)} on it"
+            )

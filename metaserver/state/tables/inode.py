@@ -1,0 +1,86 @@
+"""The record of one inode."""
+
+import msgspec
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.codec import unpack
+from ....fs.ids import ROOT
+
+_KINDS = {int(kind): kind for kind in Kind}
+
+UNCOUNTED = -1
+"""For an inode of a release that did not count extended attributes."""
+
+
+class Inode(msgspec.Struct):
+    """The attributes of an inode (see ``Attributes``), and fields that clients do not need."""
+
+    number: int
+    kind: Kind
+    mode: int
+    links: int
+    uid: int
+    gid: int
+    device: int
+    size: int
+    stored_bytes: int
+    atime_ns: int
+    mtime_ns: int
+    ctime_ns: int
+    change: int = 1
+    data_version: int = 1  # never 0: that means "none known" in requests
+    parent: int = 0  # of a directory, for ``..``
+    next_cookie: int = 0  # of a directory: its next entry's, never used twice
+    chunks: int = 0  # of a file; it is inline while there is none
+    xattrs: int = UNCOUNTED
+    volume: int = ROOT  # the number of its root
+    caching: str = ""  # of a directory: the caching mode that was set for it
+
+    def attributes(self) -> Attributes:
+        """The present attributes, for clients."""
+        return Attributes(
+            self.number,
+            self.kind,
+            self.mode,
+            self.links,
+            self.uid,
+            self.gid,
+            self.device,
+            self.size,
+            self.stored_bytes,
+            self.atime_ns,
+            self.mtime_ns,
+            self.ctime_ns,
+            self.change,
+            self.data_version,
+            self.xattrs != 0,
+            self.caching,
+        )
+
+    @property
+    def is_mount_point(self) -> bool:
+        """Whether this is the root of a mounted volume, whose name must not be moved or removed."""
+        return self.number == self.volume != ROOT
+
+    @property
+    def mounted_in(self) -> int:
+        """For the root of a volume: the directory that it is mounted in, 0: it is not mounted."""
+        return 0 if self.parent == self.number else self.parent
+
+    def changed(self, time_ns: int) -> None:
+        """Note a change of the inode: ctime."""
+        self.ctime_ns = time_ns
+        self.change += 1
+
+    def data_changed(self, time_ns: int) -> None:
+        """Note a change of its content or its entries: mtime and ctime."""
+        self.mtime_ns = time_ns
+        self.data_version += 1
+        self.changed(time_ns)
+
+
+def decoded(packed: bytes) -> Inode:
+    """A record of the table."""
+    fields = unpack(packed)
+    fields[1] = _KINDS[fields[1]]
+    return Inode(*fields)
