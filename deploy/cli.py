@@ -33,6 +33,7 @@ COMMANDS = {
     "join": (".commands.invite", "Have servers of another machine's cluster on this one"),
     "volume": (".commands.volume", "Manage volumes: directories with a quota, copies and a mode"),
     "snapshot": (".commands.snapshot", "Keep directories as they are: .snapshots/NAME"),
+    "trash": (".commands.trash", "List, restore and purge deleted files"),
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
     "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),

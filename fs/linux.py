@@ -9,7 +9,6 @@ ctypes with the same arguments, result and exceptions.
 import ctypes
 import errno
 import os
-import platform
 import signal
 import socket
 from collections.abc import Callable
@@ -18,7 +17,10 @@ TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """include/uapi/linux/tcp.h"""
 
 _RWF_NOWAIT = 0x8
+_RENAME_NOREPLACE = 0x1
 """include/uapi/linux/fs.h"""
+_AT_FDCWD = -100
+"""include/uapi/linux/fcntl.h"""
 
 _PIDFD_SEND_SIGNAL = 424
 _PIDFD_OPEN = 434
@@ -47,7 +49,7 @@ def _call(name: str, result_type: type, *arguments: object) -> int:
 
 
 def _syscall(*arguments: int) -> int:
-    if platform.machine().startswith(("alpha", "mips")):
+    if os.uname().machine.startswith(("alpha", "mips")):
         raise OSError(errno.ENOSYS, "this build of Python has no process descriptors")
     return _call("syscall", ctypes.c_long, *map(ctypes.c_long, arguments))
 
@@ -73,6 +75,16 @@ def _copy_file_range(
     )
     arguments = source, source_offset, target, target_offset, ctypes.c_size_t(count), 0
     return _call("copy_file_range", ctypes.c_ssize_t, *arguments)
+
+
+def rename_noreplace(source: os.PathLike[str], target: os.PathLike[str]) -> None:
+    """renameat2(2) with RENAME_NOREPLACE, which no CPython has. FileExistsError."""
+    paths = _AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target)
+    try:
+        _call("renameat2", ctypes.c_int, *paths, _RENAME_NOREPLACE)
+    except OSError as error:
+        error.filename, error.filename2 = os.fspath(source), os.fspath(target)
+        raise
 
 
 def _pread_nowait_by_os(descriptor: int, buffer: memoryview, offset: int) -> int:

@@ -28,6 +28,7 @@ VOLUMES_MAX = 1_000  # searched for a name, and listed in one reply
 # Background work of cluster version 3: some milliseconds of CPU in each entry.
 MIGRATED_AT_ONCE = 400  # records
 PROPAGATED_AT_ONCE = 400  # directories
+RESTORED_AT_ONCE = 64  # names from the trash
 
 # Snapshots. To read from one takes a lookup for each one after it that has changes.
 SNAPSHOTS_MAX = 1_000

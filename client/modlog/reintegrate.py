@@ -58,12 +58,14 @@ from ...fs.messages.meta import (
     Create,
     GetLayout,
     GetSpace,
+    Lookup,
     ReportFailure,
     SetAttributes,
 )
 from ...fs.messages.modlog import BeginLog, LogBegun, Refused, Reintegrate, Reintegrated
 from ...fs.messages.promises import Claim
 from ...fs.ports.clock import Clock
+from ...fs.snapshot_inodes import TRASH_NAMES
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
@@ -307,6 +309,8 @@ class Reintegrator:
             return False
         if isinstance(request, GetLayout) and request.write and not self._log.is_new(request.inode):
             return False  # for bytes that are written before the log is sent
+        if isinstance(request, Lookup) and request.name in TRASH_NAMES:
+            return True  # it must show this mount's own deletions
         return isinstance(request, Change) or any(
             self._log.touches(getattr(request, name, 0)) for name in _INODE_FIELDS
         )

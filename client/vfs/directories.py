@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
@@ -11,6 +12,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages.meta import DirectoryEntry, GetAttributes, Listing, Node, ReadDirectory
 from ...fs.ports.clock import Clock
+from ...fs.snapshot_inodes import is_in_trash
 from ..cache.attributes import NS_PER_MS
 from ..cache.listings import NAMES_OF_ONE_LOOKUP, Lookups, Page
 from ..file_io.writeback_errors import WritebackErrors
@@ -287,7 +289,9 @@ class Directories:
             self._names.put(inode, entry.name, entry.attributes.inode, version)
             self._metadata.is_in(inode, entry.attributes)
         inodes = [entry.attributes.inode for entry in reply.entries]
-        page = Page(cookie, reply.entries, reply.end, inodes, reply.directory.size)
+        # The size of a directory in a bin of the trash is not the number of its entries.
+        count = sys.maxsize if is_in_trash(inode) else reply.directory.size
+        page = Page(cookie, reply.entries, reply.end, inodes, count)
         if self._mode.cache_data:
             self._listings.put(inode, version, page)
         return NewPage(version, collection, page)

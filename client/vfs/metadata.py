@@ -33,7 +33,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.promises import Contents
 from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import is_in_snapshot
+from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.atimes import Readings
 from ..cache.attributes import AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
@@ -158,6 +158,8 @@ class Metadata:
         if cached is None:
             return
         if is_directory:
+            if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
+                self.attributes.distrust(inode)
             if self.names.see(inode, attributes.data_version, own=own):
                 self.changed_elsewhere_ns = cached.seen_ns
                 if believed:  # it compares the mtime with that of its listing

@@ -30,7 +30,7 @@ from ...fs.messages.meta import (
     Target,
     Unlink,
 )
-from ...fs.snapshot_inodes import HIDDEN
+from ...fs.snapshot_inodes import HIDDEN, is_in_trash
 from ..cache.attributes import Cached
 from ..cache.dentries import ABSENT
 from ..modes import Ground, Mode
@@ -44,6 +44,7 @@ from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
+from .restoring import Restoring
 
 DOTS = (b".", b"..")
 
@@ -72,6 +73,7 @@ class Names:
         self._local_changes = local_changes
         self._directories = directories
         self._exclusive = exclusive
+        self._restoring = Restoring(meta, metadata, kernel)
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
@@ -292,6 +294,8 @@ class Names:
             self._metadata.failed(request.parent, error)
             self._metadata.failed_in(request.new_parent, error)
 
+        if is_in_trash(request.parent):
+            return self._restoring.rename(request)
         reply = self._local_changes.change_here(request)
         if reply is not None:
             self._renamed(request, reply)

@@ -19,6 +19,7 @@ from ..messages import (
     promises,
     raft,
     snapshots,
+    trash,
     volumes,
 )
 from ..messages.base import METHODS, Request
@@ -36,6 +37,7 @@ OF_ALL_CLIENTS = frozenset(
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
         *(meta.Commit, meta.CreateUnnamed, meta.Punch, meta.NoteReadings, meta.Publish),
         *(modlog.BeginLog, modlog.Reintegrate),
+        *(trash.Restore, trash.RestoreEntries),
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),

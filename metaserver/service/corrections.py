@@ -10,7 +10,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change
 from ..replication.driver import Driver
 from ..sessions.coherence import Coherence
-from ..sessions.counted_marks import NO_SESSION
+from .own_changes import perform_own
 
 TOGETHER = 64
 """So many are in the log together: other requests are to be served as well."""
@@ -45,15 +45,9 @@ class Corrections:
 
     async def _make(self, change: Change[Any], outcomes: list[TideError | None]) -> None:
         """Who has cached what is corrected gives it back first."""
-        pending = self._coherence.begin(NO_SESSION, change)
         try:
-            await self._coherence.wait_free(pending)
-            self._driver.state.precheck(change)  # earlier releases do not know it
-            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
-            await self._driver.perform(change)
+            await perform_own(self._driver, self._coherence, change)
         except TideError as error:
             outcomes.append(error)
         else:
             outcomes.append(None)
-        finally:
-            self._coherence.end(pending)

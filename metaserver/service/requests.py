@@ -29,7 +29,7 @@ from ...fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetCont
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
-from ...fs.snapshot_inodes import TRASH_NAME, is_in_snapshot, is_in_trash
+from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
 from ..chunks.copy_check import check_copies
 from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered
@@ -42,6 +42,7 @@ from .cluster_status import Incident, IncidentLog, space, status
 from .compound import Execution, parse
 from .leader import Leader
 from .member_status import MemberView
+from .own_trash import is_in_virtual_trash, redirected
 
 READ_COPIES_TIMEOUT_MS = 60_000
 DAMAGES_AT_ONCE = 2_000
@@ -129,12 +130,23 @@ class Service:
             return None
         if isinstance(request, meta.Change) and type(request) is not CreateSnapshot:
             done = self._replier(incoming)
+            if is_in_virtual_trash(request):
+                return self._change_in_own_trash(incoming, request, done)
             return self._mutations.submit(incoming.mutation, request, incoming.payload, done)
         found = self._answer(request, Caller(incoming.peer, incoming.mutation))
         if isinstance(found, Answer):
             self._reply(incoming, found)
             return None
         return self._reply_later(incoming, found)
+
+    async def _change_in_own_trash(
+        self, incoming: Incoming, request: meta.Change[Any], done: Callable[[Any, bool], None]
+    ) -> None:
+        caller = Caller(incoming.peer, incoming.mutation)
+        request = await redirected(self._leader, request, self._authorization.limits(caller.peer))
+        recalling = self._mutations.submit(incoming.mutation, request, incoming.payload, done)
+        if recalling is not None:
+            await recalling
 
     def _reply(self, incoming: Incoming, answer: Answer) -> None:
         """Send an answer that was found at this moment, and promise it if possible."""
@@ -143,8 +155,6 @@ class Service:
             message = self._authorization.visible(incoming.peer, message)
         request = incoming.request
         number = getattr(request, "inode", 0) or getattr(request, "parent", 0)
-        if is_in_trash(number):
-            self._leader.trash.note_use(number)
         if type(request) is not Claim and not _tells_of_trash(request, number, message):
             message = self._recalls.promised(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
@@ -444,10 +454,10 @@ def _as_answer(outcome: Message | TideError) -> Answer:
 
 
 def _tells_of_trash(request: Request[Any], number: int, reply: Message) -> bool:
-    """Whether the answer is about names in the trash. They appear there without a recall, as soon
-    as nobody has their files open any more. Files in the trash do not change."""
+    """Whether the answer is about names in the trash. They come and go without a recall. The
+    attributes of a file there are checked by each lookup."""
     if type(request) is meta.Lookup:
-        return is_in_trash(number) or request.name == TRASH_NAME
+        return is_in_trash(number) or request.name in TRASH_NAMES
     if not is_in_trash(number):
         return False
     return type(reply) is meta.Listing or (

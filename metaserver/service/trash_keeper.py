@@ -1,43 +1,53 @@
-"""Empties the trash in time, and sooner when there is no room.
+"""Purges the trash: each hour when it expires, and the oldest hours when space is needed.
 
-Who moves files out of the trash copies them, and so needs room. If that emptied the trash, the rest
-of them would be lost. So the trash of a volume stays while somebody uses it.
+Retention is measured in the cluster's time, which a wrong clock does not affect. That time is in
+the entries of the log, so an idle leader proposes one now and then.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import SetTrash
 from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import split
 from ..chunks.chunk_manager import ChunkManager
 from ..chunks.write_grants import candidate_of
 from ..replication.driver import Driver
-from ..state.entries import EmptyBin
+from ..state.entries import EmptyBin, Noop, PurgeHour
+from ..state.hour_names import HOUR_NS
 from ..state.machine import State
-from ..state.tables.trash import BIN_NS, BINS_MAX, DEFAULT, Bin
+from ..state.tables.trash import DEFAULT
+from ..state.tables.trash_bins import BINS_MAX
 from ..state.versions import SNAPSHOTS
 
-LOOK_AGAIN_S = 1
-IN_USE_S = 60
-"""A trash counts as used for so long after a request about something in it."""
-OVERDUE_NS = 24 * BIN_NS
-"""Nobody keeps it for longer than that beyond its time, by using it."""
+POLL_S = 1
+TICK_S = 60
+"""The longest time without an entry in the log while the trash is not empty."""
 SETTLES_S = 5
-"""So long it takes until chunkservers have reported the room that a bin has given."""
+"""The time until chunkservers have reported the space that a purge has freed."""
 FREE_PARTS = 20
-"""The oldest bin goes when less than 1/FREE_PARTS of a chunkserver is free."""
-
+"""When less than 1/FREE_PARTS of a chunkserver is free, the largest trash loses its oldest hour."""
 INODES_MAX = 2_000_000
-"""It also goes when there is so much in all bins, unless it is the only one."""
+"""With more files in the trash, the volume that has the most loses its oldest hour."""
 
 log = logging.getLogger(__name__)
+
+
+class Oldest(NamedTuple):
+    """The oldest hour of a volume. ``age_ns``: the time since its last deletion. ``is_only``: the
+    volume has no other hour."""
+
+    volume: int
+    age_ns: int
+    is_only: bool
+    purge: EmptyBin | PurgeHour
 
 
 class TrashKeeper:
@@ -50,48 +60,43 @@ class TrashKeeper:
         clock: Clock,
         chunks: ChunkManager,
         kept_s: int,
-        emptied: Callable[[], None],
+        purged: Callable[[], None],
     ) -> None:
-        """``kept_s``: for a cluster for which nothing was set. ``emptied``: a bin can be swept."""
+        """``kept_s``: the retention of a cluster that has none. ``purged``: an hour can be
+        swept."""
         self._state = state
         self._driver = driver
         self._clock = clock
         self._chunks = chunks
         self._kept_s = kept_s
-        self._emptied = emptied
-        self._emptied_s = -math.inf
-        self._used_s = {one.volume: trio.current_time() for one in state.tables.trash.bins}
-        """By volume. An earlier leader may have been asked a moment ago."""
-
-    def note_use(self, inode: int) -> None:
-        """Somebody has asked about an inode in the trash."""
-        found = self._state.tables.trash.numbered(split(inode)[0])
-        if found is not None:
-            self._used_s[found.volume] = trio.current_time()
+        self._purged = purged
+        self._purged_s = -math.inf
+        self._applied = (0, trio.current_time())
+        """The last applied index that was seen, and since when."""
 
     @property
     def gives_room(self) -> bool:
-        """Whether full chunkservers are about to have more room."""
-        trash = self._state.tables.trash
-        return self._is_emptying() or any(
-            trash.of(one.volume).stored_bytes for one in self._unused()
-        )
+        """Whether full chunkservers are about to have more space."""
+        return self._is_purging() or self._state.tables.trash.stored_bytes() > 0
 
     async def run(self) -> None:
         """For ever."""
         while True:
             try:
                 await self._set_default()
-                for one in self._due():
-                    log.info("the trash of %s is emptied", _hour_of(one))
-                    await self._driver.perform(EmptyBin(one.epoch))
-                    self._emptied()
-                    self._emptied_s = trio.current_time()
+                oldest = self._oldest()
+                if oldest and self._is_idle():
+                    await self._driver.perform(Noop())
+                for one, reason in self._due(oldest):
+                    log.info("the oldest hour of trash in volume %d %s", one.volume, reason)
+                    await self._driver.perform(one.purge)
+                    self._purged()
+                    self._purged_s = trio.current_time()
             except TideError as error:
                 if error.code is Code.NOT_LEADER:
                     raise
-                log.warning("the trash cannot be emptied yet: %s", error)
-            await trio.sleep(LOOK_AGAIN_S)
+                log.warning("the trash cannot be purged yet: %s", error)
+            await trio.sleep(POLL_S)
 
     async def _set_default(self) -> None:
         """Older clusters get it as soon as all members know the trash."""
@@ -99,33 +104,67 @@ class TrashKeeper:
         if self._kept_s and trash.kept_s(DEFAULT) is None and version >= SNAPSHOTS:
             await self._driver.perform(SetTrash(DEFAULT, self._kept_s))
 
-    def _due(self) -> list[Bin]:
-        trash, now_ns = self._state.tables.trash, self._clock.wall_ns()
-        if self._is_emptying():
-            return []
-        unused, count = self._unused(), len(trash.bins)
-        full = [one for one in sorted({one.volume for one in unused}) if self._is_over_quota(one)]
-        has_too_much = count > BINS_MAX * 3 // 4 or (count > 1 and trash.inodes() > INODES_MAX)
-        found = due(
-            unused, trash.kept_s, now_ns, full, is_full=has_too_much or self._is_disk_full()
-        )
-        return found or due(trash.bins, trash.kept_s, now_ns - OVERDUE_NS, (), is_full=False)
+    def _is_idle(self) -> bool:
+        index, now_s = self._state.totals.applied_index, trio.current_time()
+        if index != self._applied[0]:
+            self._applied = index, now_s
+        return now_s - self._applied[1] >= TICK_S
 
-    def _unused(self) -> list[Bin]:
-        since_s = trio.current_time() - IN_USE_S
-        bins = self._state.tables.trash.bins
-        return [one for one in bins if self._used_s.get(one.volume, -math.inf) < since_s]
+    def _oldest(self) -> list[Oldest]:
+        """The oldest hour of each volume. Bins have only a time of day, and are older."""
+        trash, found = self._state.tables.trash, {}
+        for volume in trash.tree.volumes():
+            hours = trash.tree.hours(volume)
+            if (hour := next(hours, None)) is not None:
+                age_ns = self._state.totals.time_ns - hour.last_ns
+                is_only = next(hours, None) is None
+                found[volume] = Oldest(volume, age_ns, is_only, PurgeHour(volume, hour.number))
+        for one in reversed(trash.bins.living):
+            age_ns = self._clock.wall_ns() - one.begun_ns - HOUR_NS
+            is_only = one.volume not in found
+            found[one.volume] = Oldest(one.volume, age_ns, is_only, EmptyBin(one.epoch))
+        return list(found.values())
 
-    def _is_emptying(self) -> bool:
-        """Until that is over, nobody knows whether more must go."""
+    def _due(self, oldest: Sequence[Oldest]) -> list[tuple[Oldest, str]]:
+        """The hours to purge now, each with the reason."""
+        trash = self._state.tables.trash
+        due = {
+            one: "has expired"
+            for one in oldest
+            if one.age_ns > (trash.kept_s(one.volume) or 0) * 10**9
+        }
+        if due or not oldest or self._is_purging():
+            return list(due.items())
+        for one in oldest:
+            if self._is_over_quota(one.volume):
+                due[one] = "is purged early: it does not fit into the quota"
+        if self._is_disk_full():
+            largest = max(oldest, key=lambda one: trash.of(one.volume).stored_bytes)
+            due[largest] = "is purged early: a disk is nearly full"
+        fullest = max(oldest, key=lambda one: trash.of(one.volume).inodes)
+        if trash.inodes() > INODES_MAX and not fullest.is_only:
+            due[fullest] = f"is purged early: the trash has more than {INODES_MAX:,} files"
+        if len(trash.bins.living) > BINS_MAX * 3 // 4:
+            due[self._with_most_bins(oldest)] = "is purged early: there are too many hours"
+        return list(due.items())
+
+    def _with_most_bins(self, oldest: Sequence[Oldest]) -> Oldest:
+        counts = Counter(one.volume for one in self._state.tables.trash.bins.living)
+        return max(oldest, key=lambda one: counts[one.volume])
+
+    def _is_purging(self) -> bool:
+        """Until a purge has taken effect, it is not known whether another one is needed."""
         if self._state.tables.trash.has_removed:
-            self._emptied_s = trio.current_time()
-        return trio.current_time() - self._emptied_s < SETTLES_S
+            self._purged_s = trio.current_time()
+        return trio.current_time() - self._purged_s < SETTLES_S
 
     def _is_over_quota(self, number: int) -> bool:
         """With its trash."""
-        volume = self._state.tables.volumes.get(number)
-        return 0 < volume.bytes_max < volume.stored_bytes or 0 < volume.inodes_max < volume.inodes
+        volume, trash = self._state.tables.volumes.get(number), self._state.tables.trash.of(number)
+        return bool(
+            (trash.stored_bytes and 0 < volume.bytes_max < volume.stored_bytes)
+            or (trash.inodes and 0 < volume.inodes_max < volume.inodes)
+        )
 
     def _is_disk_full(self) -> bool:
         """That of a chunkserver, or this member's, which has the small files."""
@@ -136,27 +175,3 @@ class TrashKeeper:
             server.free_bytes * FREE_PARTS < server.total_bytes or not candidate_of(server).has_room
             for server in self._chunks.servers.up()
         )
-
-
-def due(
-    bins: Sequence[Bin],
-    kept_s: Callable[[int], int | None],
-    now_ns: int,
-    full: Iterable[int],
-    *,
-    is_full: bool,
-) -> list[Bin]:
-    """The bins to empty: what is too old, the oldest one of each full volume, and the oldest one of
-    all when there is no room for so much."""
-    found = [
-        one for one in bins if one.begun_ns + BIN_NS + (kept_s(one.volume) or 0) * 10**9 < now_ns
-    ]
-    for volume in full:
-        found += [one for one in bins if one.volume == volume][:1]
-    if is_full:
-        found += bins[:1]
-    return list({one.epoch: one for one in found}.values())
-
-
-def _hour_of(one: Bin) -> str:
-    return f"hour {one.begun_ns // BIN_NS} of volume {one.volume}"

@@ -17,8 +17,8 @@ from ...fs.messages.meta import Change, DirectoryEntry, RemoveDirectory, Unlink
 from ...fs.messages.volumes import MountVolume, RemoveVolume
 from ..replication.driver import Driver
 from ..sessions.coherence import Coherence
-from ..sessions.counted_marks import NO_SESSION
 from ..state.machine import State
+from .own_changes import perform_own
 
 NAMES_AT_ONCE = 64
 """Names that are in the log together: other requests are to be served as well."""
@@ -108,10 +108,4 @@ class VolumeRemover:
         return Unlink(directory, entry.name)
 
     async def _perform(self, change: Change[Any]) -> None:
-        pending = self._coherence.begin(NO_SESSION, change)
-        try:
-            await self._coherence.wait_free(pending)
-            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
-            await self._driver.perform(change)
-        finally:
-            self._coherence.end(pending)
+        await perform_own(self._driver, self._coherence, change)

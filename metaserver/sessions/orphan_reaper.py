@@ -112,4 +112,6 @@ class OrphanReaper:
             self._waiting |= dict.fromkeys(unused)
             await trio.sleep(RETRY_MS / 1000)
         else:
-            self._promises.forget(unused)
+            # An inode in the trash may be restored, and its holders still rely on their leases.
+            inodes = self._state.tables.inodes
+            self._promises.forget([one for one in unused if inodes.get(one) is None])

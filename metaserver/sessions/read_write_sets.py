@@ -9,13 +9,15 @@ from typing import Any, TypeAlias
 
 from ...fs.attributes import MODE_XATTR
 from ...fs.codec import unpack
+from ...fs.errors import TideError
 from ...fs.limits import NAME_MAX_BYTES
-from ...fs.messages import access, locks, meta, modlog, promises, snapshots, volumes
+from ...fs.messages import access, locks, meta, modlog, promises, snapshots, trash, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
 from ..state.machine import State
 from ..state.operations.correct import LOST_FOUND
+from ..state.operations.restore import next_entries, source_of
 
 Inodes: TypeAlias = tuple[int, ...]
 Names: TypeAlias = tuple[tuple[int, bytes], ...]
@@ -105,6 +107,26 @@ def _rename(state: State, request: meta.Rename) -> Inodes:
     )
 
 
+def _restoration(state: State, request: trash.Restore) -> Inodes:
+    """A deleted file may be open, or have other names."""
+    written = (request.new_parent, *_named(state, request.new_parent, request.new_name))
+    try:
+        entry = state.tables.trash.tree.find(source_of(state.tables, request.parent), request.name)
+    except TideError:
+        return written
+    return written if entry is None or entry.is_directory else (*written, entry.target)
+
+
+def _restored_entries(state: State, request: trash.RestoreEntries) -> Inodes:
+    try:
+        source = source_of(state.tables, request.inode)
+    except TideError:
+        return NONE
+    cookie = max(0, min(request.cookie, source.next_cookie))
+    entries = next_entries(state.tables, source, cookie)
+    return (source.restored_as, *(one.target for _, one in entries if not one.is_directory))
+
+
 def _reintegration(state: State, request: modlog.Reintegrate) -> Inodes:
     """Also what it creates, which is promised to its session before others can find it."""
     made = [one.inode for one in request.changes if one.inode]
@@ -165,6 +187,8 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.Unlink: _removal,
     meta.RemoveDirectory: _removal,
     meta.Rename: _rename,
+    trash.Restore: _restoration,
+    trash.RestoreEntries: _restored_entries,
     meta.SetAttributes: _inode,
     meta.SetXattr: _xattr,
     meta.RemoveXattr: _xattr,
@@ -190,6 +214,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     entries.CorrectRecords: _corrected,
     entries.Reconnect: _reconnected,
     entries.CorrectCounts: _nothing,
+    entries.CorrectUsage: _nothing,
     entries.RaiseNumbers: _nothing,
 }
 """For every kind of Change. An open with O_TRUNC is a SetAttributes."""
@@ -203,7 +228,7 @@ def _own_entry(change: Any) -> Names:
     return ((change.parent, change.entry),)
 
 
-def _both_names(change: meta.Rename) -> Names:
+def _both_names(change: meta.Rename | trash.Restore) -> Names:
     return ((change.parent, change.name), (change.new_parent, change.new_name))
 
 
@@ -219,12 +244,13 @@ CHANGED_NAMES: dict[type[meta.Change[Any]], Callable[[Any], Names]] = {
     meta.Unlink: _own_name,
     meta.RemoveDirectory: _own_name,
     meta.Rename: _both_names,
+    trash.Restore: _both_names,
     modlog.Reintegrate: _all_names,
     volumes.CreateVolume: _own_entry,
     volumes.MountVolume: _own_entry,
 }
 
-_RESOLVING = (meta.Unlink, meta.RemoveDirectory, meta.Rename, modlog.Reintegrate)
+_RESOLVING = (meta.Unlink, meta.RemoveDirectory, meta.Rename, modlog.Reintegrate, trash.Restore)
 
 
 # --- reads, also those that are part of a change -------------------------------------------------

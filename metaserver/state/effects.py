@@ -93,3 +93,5 @@ class Context(NamedTuple):
     """The number for a new inode, if a client has given it out already; 0: the next one."""
     cluster_ns: int = 0
     """The cluster's time, for what expires."""
+    wall_ns: int = 0
+    """The cluster's time of day. In a batch, ``time_ns`` is the client's."""

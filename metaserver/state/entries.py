@@ -254,6 +254,19 @@ class CorrectCounts(Change[Done]):
     in_trash: list[UsageChange] = msgspec.field(default_factory=list)
 
 
+@method(0x0332)
+class CorrectUsage(Change[Done]):
+    """Add what is missing in the size of a directory or, without one (0), in the usage of an owner:
+    volume, kind and id. The amounts are in decimal, as they may exceed 64 bits.
+
+    It must happen once, like ``CorrectCounts``.
+    """
+
+    directory: int
+    amounts: list[str]
+    owner: list[int]
+
+
 @method(0x0313)
 class RaiseNumbers(Change[Done]):
     """The next inode and the next chunk get at least these numbers."""
@@ -267,6 +280,14 @@ class EmptyBin(Request[Done]):
     """Delete what is in a bin of the trash. Nothing happens when that was done."""
 
     epoch: int
+
+
+@method(0x0319)
+class PurgeHour(Request[Done]):
+    """Delete an hour of a volume's trash. Nothing happens when it is gone."""
+
+    volume: int
+    hour: int
 
 
 @method(0x0330)
@@ -314,11 +335,13 @@ INTERNAL_METHODS = frozenset(
         UseToken,
         CopyOnWrite,
         EmptyBin,
+        PurgeHour,
         Migrate,
         PropagateSizes,
         CorrectRecords,
         Reconnect,
         CorrectCounts,
+        CorrectUsage,
         RaiseNumbers,
         DrainServers,
         ForgetServers,

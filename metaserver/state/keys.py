@@ -27,7 +27,7 @@
 | ``A`` access               | Access                                     |
 | ``E`` epoch                | SnapshotRecord: see ``history.py``         |
 | ``Y`` inode                | (hourly, daily): the schedule of snapshots |
-| ``G`` epoch                | Bin: see ``trash.py``                      |
+| ``G`` epoch                | Bin: see ``trash_bins.py``                 |
 | ``J`` epoch, key           | a record in a bin of the trash             |
 | ``f`` volume               | InTrash: see ``trash.py``                  |
 | ``O`` epoch, key           | what the record was; empty: there was none |
@@ -42,7 +42,7 @@ From cluster version 3 on:
 | 0x81 directory                  | TreeSize and its reported part: ``tree_sizes.py``   |
 | 0x82 directory                  | nothing: its size is not reported to its parent yet |
 | 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
-| 0x90 to 0x94                    | the trash: see ``trash/records.py``                 |
+| 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
 
 A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
 The longest key is a name of 255 bytes behind 18 others; LMDB takes 511.

@@ -93,7 +93,7 @@ class State(Queries):
         except TideError as error:
             return error
         wall_ns = entry.wall_ns or entry.time_ns
-        return perform(Context(entry.index, wall_ns, effects, cluster_ns=entry.time_ns))
+        return perform(Context(entry.index, wall_ns, effects, 0, entry.time_ns, wall_ns))
 
 
 def _check_mutation(entry: Entry) -> None:

@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from ...fs.acl import NAMES as ACLS
-from ...fs.messages import locks, meta, modlog, promises, raft, volumes
+from ...fs.messages import locks, meta, modlog, promises, raft, trash, volumes
 from ...fs.messages.base import Request
 
 
@@ -57,7 +57,7 @@ def _removal(request: meta.Unlink | meta.RemoveDirectory) -> Needs:
     return [Needed(request.parent, Need.WRITE, request.name)]
 
 
-def _rename(request: meta.Rename) -> Needs:
+def _rename(request: meta.Rename | trash.Restore) -> Needs:
     return [
         Needed(request.parent, Need.WRITE, request.name),
         Needed(request.new_parent, Need.WRITE, request.new_name),
@@ -132,6 +132,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Unlink: _removal,
     meta.RemoveDirectory: _removal,
     meta.Rename: _rename,
+    trash.Restore: _rename,
+    trash.RestoreEntries: _of_inode(Need.KNOW),
     meta.SetAttributes: _set_attributes,
     meta.SetXattr: _set_xattr,
     meta.RemoveXattr: _set_xattr,

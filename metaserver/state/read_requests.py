@@ -7,8 +7,7 @@ from ...fs.codec import Buffer
 from ...fs.messages import access, locks, meta, names, snapshots, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import NAME as SNAPSHOTS
-from ...fs.snapshot_inodes import TRASH_NAME as TRASH
-from ...fs.snapshot_inodes import is_in_snapshot
+from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot
 from .locks.queries import blocking_lock, list_locks, session_locks
 from .machine import State
 from .operations.access import check_secured
@@ -46,7 +45,7 @@ def _lookup(state: State, request: meta.Lookup) -> Answer:
         return Answer(*read_snapshot(state, request, request.parent, _lookup))
     if request.name == SNAPSHOTS and is_snapshots(state, request):
         return Answer(look_up_snapshots(state, request))
-    if request.name == TRASH and is_trash(state, request):
+    if request.name in TRASH_NAMES and is_trash(state, request):
         return Answer(look_up_trash(state, request))
     return Answer(state.lookup(request.parent, request.name))
 

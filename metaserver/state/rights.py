@@ -107,10 +107,11 @@ class Rights:
         for snapshot in tables.history.snapshots:
             if snapshot.number == where:
                 return _stored(Past(tables.kv, tables.history, snapshot.epoch), number)
-        found = tables.trash.numbered(where)
+        found = tables.trash.bins.numbered(where)
         if found is None:
             return None, None
-        return tables.trash.inode(found, number), tables.trash.xattrs(found, number).get(ACCESS)
+        bins = tables.trash.bins
+        return bins.inode(found, number), bins.xattrs(found, number).get(ACCESS)
 
     def _named(self, directory: int, name: bytes) -> Inode | None:
         tables = self._tables
@@ -119,8 +120,8 @@ class Rights:
         if not is_in_snapshot(directory):
             return tables.inodes.get(tables.names.resolve(directory, name))
         where, directory = split(directory)
-        found = tables.trash.numbered(where)
-        return None if found is None else tables.trash.find(found, directory, name)
+        found = tables.trash.bins.numbered(where)
+        return None if found is None else tables.trash.bins.find(found, directory, name)
 
     # --- what only the superuser may set -----------------------------------------------------
 

@@ -1,189 +1,151 @@
-"""Reads of what is in the trash. Pure.
+"""Reads of the trash. Pure.
 
-``.trash`` in the root of a volume has a directory for each hour in which something was deleted, and
-in that are the names with the directories that led to them.
+``.trash`` in the root of a volume has a directory for each hour in which something was deleted.
 """
 
-from itertools import islice
+from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
 
-from ...fs.attributes import Attributes, Kind
-from ...fs.codec import Buffer
+from ...fs.attributes import Attributes
+from ...fs.codec import Buffer, pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
-from ...fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in, split
+from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
+from ...fs.snapshot_inodes import TRASH, TRASH_ALIAS, TRASH_NAME, split
+from . import trash_bin_reads, trash_view
 from .keys import NUMBER_MAX
 from .machine import State
-from .operations.trash import bin_with
-from .tables.dentries import FIRST_COOKIE, printable
-from .tables.inode import Inode
-from .tables.trash import BIN_NS, Bin, in_bin
+from .tables.catalog import Tables
+from .tables.dentries import printable
+from .tables.trash_records import TrashDirectory
 
-_MARCH_0_TO_1970 = 719_468
-"""Days from the 1st of March of the year 0."""
+INDEXED_AT_ONCE = 100
+"""So many entries with two names each fit into the 64 KiB of an extended attribute."""
+_HOUR_COOKIES = 1 << 56
+"""In a top directory the hours of the tree follow the bins, whose cookies are log indexes."""
 
 
 def is_trash(state: State, request: meta.Lookup) -> bool:
-    """Whether a name is that of the trash of a volume that has some. Something that somebody has
-    made with this name is what it is."""
-    return (
-        request.name == TRASH_NAME
-        and any(one.volume == request.parent for one in state.tables.trash.bins)
-        and not state.resolve(request.parent, TRASH_NAME)
-    )
+    """Whether a name is that of a volume's trash, which is not empty. A real ``.trash`` takes
+    precedence, and the trash has its other name then."""
+    volume = request.parent
+    if not 0 < volume <= NUMBER_MAX or state.resolve(volume, request.name):
+        return False
+    if request.name != (TRASH_ALIAS if state.resolve(volume, TRASH_NAME) else TRASH_NAME):
+        return False
+    trash = state.tables.trash
+    top = trash.tree.top(volume)
+    return bool(top and top.entries) or any(one.volume == volume for one in trash.bins.living)
 
 
 def look_up_trash(state: State, request: meta.Lookup) -> meta.Entry:
-    """The directory with all bins of a volume."""
-    return meta.Entry(_top(state, request.parent), state.attributes(request.parent))
+    """The directory with all hours of a volume."""
+    volume = request.parent
+    return meta.Entry(trash_view.of_top(state.tables, volume), state.attributes(volume))
 
 
 def read_trash(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
-    """The answer to a read of what has this number."""
-    at, inode = split(number)
-    if at == TRASH:
-        return _read_top(state, request, inode), b""
-    where = bin_with(state.tables, at)
-    found = inode_there(state, where, inode)
-    attributes = in_bin(found.attributes(), where)
+    """The answer to a read of the inode with this number."""
+    tables, (view, own) = state.tables, split(number)
+    if view == TRASH:
+        attributes = trash_view.of_top(tables, own)
+    elif trash_view.is_in_tree(tables, number):
+        attributes = trash_view.attributes_at(tables, number)
+    else:
+        return trash_bin_reads.read_bin(state, request, number)
     if isinstance(request, meta.Lookup):
-        return _lookup(state, where, found, request), b""
+        return meta.Entry(_lookup(tables, attributes, request.name), attributes), b""
     if isinstance(request, meta.ReadDirectory):
-        return _list(state, where, found, request), b""
-    if isinstance(request, meta.GetXattr | meta.ListXattrs):
-        return _xattrs(state, where, inode, request), b""
-    return _read_bytes(state, request, inode, attributes)
-
-
-def _read_bytes(
-    state: State, request: Request[Any], inode: int, attributes: Attributes
-) -> tuple[Message, Buffer]:
-    if isinstance(request, meta.GetAttributes):
-        return meta.Node(attributes), b""
-    if isinstance(request, meta.ReadLink):
-        return meta.Target(state.read_link(inode)), b""
-    if isinstance(request, meta.GetExtents):
-        extents = state.extents(inode, request.offset)
-        return msgspec.structs.replace(extents, attributes=attributes), b""
-    _, inline = state.content(inode)
-    return meta.Content(attributes, inline is not None), inline or b""
-
-
-def _xattrs(
-    state: State, where: Bin, inode: int, request: meta.GetXattr | meta.ListXattrs
-) -> Message:
-    values = state.tables.trash.xattrs(where, inode)
+        return _list(tables, attributes, request), b""
     if isinstance(request, meta.ListXattrs):
-        return meta.Names(sorted(values))
-    if request.name not in values:
-        raise TideError(Code.NO_ATTRIBUTE, f"inode {inode}")
-    return meta.Value(values[request.name])
+        return meta.Names(sorted(trash_view.xattrs_at(tables, number))), b""
+    if isinstance(request, meta.GetXattr):
+        return meta.Value(_xattr(tables, number, request.name)), b""
+    return trash_bin_reads.read_bytes(state, request, own, attributes)
 
 
-def inode_there(state: State, where: Bin, number: int) -> Inode:
-    """An inode in a bin. STALE_HANDLE: it is not there."""
-    found = state.tables.trash.inode(where, number)
-    if found is None:
-        raise TideError(Code.STALE_HANDLE, f"inode {number} is not in the trash")
-    return found
+def _lookup(tables: Tables, here: Attributes, name: bytes) -> Attributes:
+    view, own = split(here.inode)
+    if name == b".":
+        return here
+    if view == TRASH:
+        if name == b"..":
+            return tables.inodes.require(own).attributes()
+        found = next((one for one in _entries(tables, here, 0) if one.name == name), None)
+        if found is not None:
+            return found.attributes
+    else:
+        directory = trash_view.directory_at(tables, here.inode)
+        if name == b"..":
+            return _parent_of(tables, directory)
+        if (entry := tables.trash.tree.find(directory, name)) is not None:
+            return trash_view.attributes_at(tables, trash_view.number_of(entry))
+    raise TideError(Code.NO_ENTRY, f"{printable(name)} in the trash")
 
 
-def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) -> meta.Entry:
-    here = in_bin(directory.attributes(), where)
-    if request.name == b".":
-        return meta.Entry(here, here)
-    if request.name == b"..":
-        if directory.number == where.volume:
-            return meta.Entry(_top(state, where.volume), here)
-        above = inode_there(state, where, directory.parent)
-        return meta.Entry(in_bin(above.attributes(), where), here)
-    found = state.tables.trash.find(where, directory.number, request.name)
-    if found is None:
-        raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
-    return meta.Entry(in_bin(found.attributes(), where), here)
+def _parent_of(tables: Tables, directory: TrashDirectory) -> Attributes:
+    parent = tables.trash.tree.directory(directory.parent)
+    if parent is None:
+        return trash_view.of_top(tables, directory.volume)
+    return trash_view.of_directory(tables, parent)
 
 
-def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirectory) -> meta.Listing:
-    if directory.kind is not Kind.DIRECTORY:
-        raise TideError(Code.NOT_A_DIRECTORY, f"inode {directory.number}")
+def _list(tables: Tables, here: Attributes, request: meta.ReadDirectory) -> meta.Listing:
     if not 0 <= request.cookie <= NUMBER_MAX:
         raise TideError(Code.INVALID, f"cookie {request.cookie}")
     most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
-    found = islice(state.tables.trash.listing(where, directory.number, request.cookie), most + 1)
-    entries = [
-        meta.DirectoryEntry(listed.name, listed.cookie, in_bin(inode.attributes(), where))
-        for listed, inode in found
-    ]
-    here = in_bin(directory.attributes(), where)
+    entries = list(islice(_entries(tables, here, request.cookie), most + 1))
     return meta.Listing(here, entries[:most], end=len(entries) <= most)
 
 
-# --- the directory .trash ------------------------------------------------------------------------
-
-
-def _name_of(one: Bin) -> bytes:
-    days, hour = divmod(one.begun_ns // BIN_NS, 24)
-    year, month, day = _date(days)
-    return b"%04d-%02d-%02dT%02dZ" % (year, month, day, hour)
-
-
-def _date(days: int) -> tuple[int, int, int]:
-    """Year, month and day, so many days after 1970 began. The year is counted from March on, so
-    that the 29th of February is the last day of one."""
-    days += _MARCH_0_TO_1970
-    era, day_of_era = divmod(days, 146_097)  # of 400 years
-    year = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
-    day_of_year = day_of_era - (365 * year + year // 4 - year // 100)
-    month = (5 * day_of_year + 2) // 153
-    day = day_of_year - (153 * month + 2) // 5 + 1
-    return era * 400 + year + (month >= 10), (month + 2) % 12 + 1, day
-
-
-def _read_top(state: State, request: Request[Any], volume: int) -> Message:
-    here = _top(state, volume)
-    mine = [one for one in state.tables.trash.bins if one.volume == volume]
-    if isinstance(request, meta.GetAttributes):
-        return meta.Node(here)
-    if isinstance(request, meta.Lookup):
-        if request.name in (b".", b".."):
-            above = here if request.name == b"." else state.attributes(volume)
-            return meta.Entry(above, here)
-        for one in mine:
-            if _name_of(one) == request.name:
-                return meta.Entry(_root(state, one), here)
-        raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
-    if isinstance(request, meta.ReadDirectory):
-        entries = [
-            meta.DirectoryEntry(_name_of(one), FIRST_COOKIE + one.epoch, _root(state, one))
-            for one in mine
-            if FIRST_COOKIE + one.epoch > request.cookie
-        ]
-        most = max(1, request.count_max)
-        return meta.Listing(here, entries[:most], end=len(entries) <= most)
-    if isinstance(request, meta.ListXattrs):
-        return meta.Names([])
-    if isinstance(request, meta.GetXattr):
-        raise TideError(Code.NO_ATTRIBUTE, f"inode {here.inode}")
-    raise TideError(Code.IS_A_DIRECTORY, f"inode {here.inode}")
-
-
-def _root(state: State, one: Bin) -> Attributes:
-    return in_bin(inode_there(state, one, one.volume).attributes(), one)
-
-
-def _top(state: State, volume: int) -> Attributes:
-    above = state.attributes(volume)
-    count = sum(one.volume == volume for one in state.tables.trash.bins)
-    return msgspec.structs.replace(
-        above,
-        inode=inode_in(TRASH, volume),
-        links=2 + count,
-        size=count,
-        stored_bytes=0,
-        has_xattrs=False,
-        caching="",
+def _entries(tables: Tables, here: Attributes, cookie: int) -> Iterator[meta.DirectoryEntry]:
+    view, own = split(here.inode)
+    if view != TRASH:
+        return _entries_of_tree(tables, trash_view.directory_at(tables, here.inode), cookie)
+    top = tables.trash.tree.top(own)
+    hours = () if top is None else _entries_of_tree(tables, top, max(0, cookie - _HOUR_COOKIES))
+    return chain(
+        trash_bin_reads.entries_of_bins(tables, own, cookie),
+        (msgspec.structs.replace(one, cookie=_HOUR_COOKIES + one.cookie) for one in hours),
     )
+
+
+def _entries_of_tree(
+    tables: Tables, directory: TrashDirectory, cookie: int
+) -> Iterator[meta.DirectoryEntry]:
+    for name, entry in tables.trash.tree.listing(directory, cookie):
+        attributes = trash_view.attributes_at(tables, trash_view.number_of(entry))
+        yield meta.DirectoryEntry(name, entry.cookie, attributes)
+
+
+def _xattr(tables: Tables, number: int, name: bytes) -> bytes:
+    cookie = name.removeprefix(INDEX_XATTR)
+    if cookie != name and cookie.isdigit() and len(cookie) < len(str(NUMBER_MAX)):
+        return pack(_index(tables, number, int(cookie)))
+    value = trash_view.xattrs_at(tables, number).get(name)
+    if value is None:
+        raise TideError(Code.NO_ATTRIBUTE, f"inode {number}")
+    return value
+
+
+def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
+    tree, (view, own) = tables.trash.tree, split(number)
+    if view == TRASH and tree.top(own) is None:
+        return TrashIndex([], end=True)
+    listing = tree.listing(trash_view.directory_at(tables, number), cookie)
+    entries = []
+    for name, entry in islice(listing, INDEXED_AT_ONCE + 1):
+        below = tree.directory(entry.target) if entry.is_directory else None
+        deleted_ns = entry.deleted_ns if below is None else below.deleted_ns
+        entries.append(
+            IndexEntry(
+                *(name, entry.original or name, entry.cookie, entry.is_directory),
+                *(deleted_ns > 0, entry.is_replaced, deleted_ns),
+            )
+        )
+    return TrashIndex(entries[:INDEXED_AT_ONCE], end=len(entries) <= INDEXED_AT_ONCE)

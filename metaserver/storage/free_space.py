@@ -18,6 +18,7 @@ from ..state.entries import (
     EmptyBin,
     EndSession,
     Noop,
+    PurgeHour,
     Reap,
     ReserveHandles,
     StartSession,
@@ -36,6 +37,7 @@ _FREES_SPACE = (
     Reintegrate,
     Reap,
     EmptyBin,
+    PurgeHour,
     RemoveSnapshot,
     RemoveAccess,
     # A client that wants to delete needs a session first, and a leader must be able to begin its

@@ -31,7 +31,7 @@ class Cluster:
 
     @property
     def now(self):
-        return (1_000 + self.index + self.days * 24 * 3_600) * SECOND
+        return (1_000 + self.index + round(self.days * 24 * 3_600)) * SECOND
 
     def pass_days(self, days):
         """Nothing happens for so long."""

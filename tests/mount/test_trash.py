@@ -1,12 +1,17 @@
 """What was deleted comes back from the trash, on any mount; a full volume empties it first."""
 
+import contextlib
+import json
 import os
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster_file import read, write
+from tidefs.tests.conftest import call
+from tidefs.tests.mount.posix import as_user
 
 from .test_snapshots import grow, look
 
@@ -23,8 +28,7 @@ def hours(volume):
 
 @pytest.fixture
 def thrown_away(wait_until):
-    """Where something is in the trash of its volume. A file appears there when the servers know
-    that nobody has it open any more."""
+    """Where something is in the trash of its volume, once the deletion has reached the servers."""
 
     def found(volume, path, *parts):
         def places():
@@ -107,6 +111,7 @@ def test_full_chunkservers_get_the_room_of_the_trash(embedded):
         copy = ["dd", "if=/dev/zero", f"of={film}", "bs=1M", "count=170", "conv=fsync"]
         subprocess.run(copy, check=True)
         film.unlink()
+        assert [*point.glob(".trash/*/*")], "a look at the trash does not retain it"
 
 
 def test_no_trash_when_none_is_wanted(make_cluster, tidefs_command):
@@ -117,3 +122,119 @@ def test_no_trash_when_none_is_wanted(make_cluster, tidefs_command):
     (point / "file").write_text("file")
     (point / "file").unlink()
     assert hours(point) == []
+
+
+# --- tidefs trash
+
+
+def inodes_below(directory):
+    return {path: path.lstat().st_ino for path in directory.rglob("*") if not path.is_dir()}
+
+
+@pytest.fixture(params=["strict", "nfs", "afs", "coda"])
+def pair(standing, request):
+    return standing.pair("--mode", request.param)
+
+
+def test_mv_restores_the_same_inodes_and_no_earlier_version(pair):
+    here, there = pair
+    project = here / "project"
+    project.mkdir()
+    grow(project)
+    sync(project)
+    subprocess.run(["sed", "-i", "s/^/x/", project / "small"], check=True)
+    sync(project)
+    seen, inodes = look(project), inodes_below(project)
+    shutil.rmtree(project)
+    found = [one for hour in hours(here.parent) if (one := hour / here.name / "project").exists()]
+    subprocess.run(["mv", found[0], here], check=True)
+    if len(found) > 1:  # the hour has just ended
+        call("trash", "restore", project)
+    assert inodes_below(project) == inodes
+    assert look(project) == seen
+    os.listdir(there)
+    assert look(there / "project") == seen
+    (project / "small").write_text("writable")
+
+
+def test_restore_joins_the_parts_of_one_removal(standing):
+    """A change of permissions divides a tree in the trash, as the end of an hour does."""
+    here, _ = standing.pair()
+    project = here / "deep" / "project"
+    project.mkdir(parents=True)
+    grow(project)
+    sync(project)
+    seen, inodes = look(project), inodes_below(project)
+    for path in sorted(inodes)[::2]:
+        path.unlink()
+    here.chmod(0o750)
+    shutil.rmtree(here / "deep")
+    deleted = json.loads(call("trash", "list", project, "--json").stdout)["deleted"]
+    assert {*map(str, inodes)} <= {one["path"] for one in deleted}
+    assert len({one["in_trash"].split("/deep/")[0] for one in deleted}) > 1
+
+    assert f"names at {project}" in call("trash", "restore", project).stdout
+    assert (look(project), inodes_below(project)) == (seen, inodes)
+    assert "has nothing from" in call("trash", "list", project).stderr
+
+
+def test_restore_replaces_nothing_and_empty_purges(standing):
+    here, _ = standing.pair()
+    for name in ("kept", "taken"):
+        (here / name).write_text("old")
+    sync(here)
+    for name in ("kept", "taken"):
+        (here / name).unlink()
+    (here / "taken").write_text("new")
+    done = call("trash", "restore", here, check=False)
+    assert done.returncode == Exit.WRONG
+    assert f"1 name exists, and the deleted versions stay in the trash: {here}/taken" in done.stderr
+    assert [(here / name).read_text() for name in ("kept", "taken")] == ["old", "new"]
+    call("trash", "restore", here / "taken", "--to", here / "earlier")
+    assert (here / "earlier").read_text() == "old"
+    (here / "earlier").unlink()
+    assert "purged 1 name" in call("trash", "empty", here).stdout
+    assert "nothing to restore" in call("trash", "restore", here, check=False).stderr
+
+
+def test_another_user_reads_nothing_that_was_private(standing):
+    here, _ = standing.pair()
+    here.chmod(0o755)
+    (here / "private" / "project").mkdir(parents=True)
+    (here / "private").chmod(0o700)
+    for path in (here / "private" / "project" / "keys", here / "public"):
+        path.write_text(path.name)
+        sync(here)
+        path.unlink()
+    (here / "private" / "project").rename(here / "project")
+    (here / "private").chmod(0o755)
+    sync(here)
+    with contextlib.chdir(here.parent):
+
+        def readable():
+            found = [(top, names) for top, _, names in os.walk(".trash") if here.name in top]
+            return " ".join(Path(top, name).read_text() for top, names in found for name in names)
+
+        assert as_user(1001, 1001, readable) == "public"
+        assert sorted(readable().split()) == ["keys", "public"]
+
+
+@pytest.mark.smoke
+def test_a_tree_with_its_own_trash_is_copied_to_the_top_of_a_volume(make_cluster, stage):
+    point = make_cluster().mount()
+    (stage / "notes" / ".trash").mkdir(parents=True)
+    (stage / "notes" / ".trash" / "note").write_text("note")
+    (point / "deleted").write_text("deleted")
+    sync(point)
+    (point / "deleted").unlink()
+    assert hours(point)
+    subprocess.run(["cp", "-a", f"{stage}/notes/.", point], check=True)
+    assert [one.read_text() for one in (point / ".trash").iterdir()] == ["note"]
+    call("trash", "restore", point / "deleted")
+    assert (point / "deleted").read_text() == "deleted"
+
+
+def sync(directory):
+    descriptor = os.open(directory, os.O_DIRECTORY)
+    os.fsync(descriptor)
+    os.close(descriptor)

@@ -10,6 +10,7 @@ from ....fs.ids import ROOT
 from ..queries import Queries
 from ..tables.catalog import Tables
 from .chunks import check_chunks
+from .derived import check_derived
 from .files import Files
 from .finding import Finding, found
 from .links import check_links
@@ -34,6 +35,7 @@ def findings(tables: Tables) -> Iterator[Finding]:
     yield from check_links(tables, names)
     yield from check_chunks(tables, usage)
     yield from usage.compare(tables)
+    yield from check_derived(tables)
     yield from check_volumes(tables)
     yield from (found("snapshots", words) for words in check_snapshots(tables))
     yield from check_trash(tables)

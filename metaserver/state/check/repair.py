@@ -4,10 +4,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from ....fs.messages.meta import Change
-from ..entries import CorrectCounts, CorrectRecords, RaiseNumbers, Reconnect
+from ..entries import CorrectCounts, CorrectRecords, CorrectUsage, RaiseNumbers, Reconnect
 from .finding import Finding
 
-_ORDER = (RaiseNumbers, CorrectRecords, Reconnect, CorrectCounts)
+_ORDER = (RaiseNumbers, CorrectRecords, Reconnect, CorrectCounts, CorrectUsage)
 """What cannot be reached, and what is in use, is known only when the records are right."""
 
 

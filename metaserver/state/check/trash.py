@@ -3,13 +3,41 @@
 from collections.abc import Iterator
 
 from .. import keys
-from ..entries import CorrectCounts, UsageChange
+from ..entries import CorrectCounts, RecordChange, UsageChange
 from ..tables.catalog import Tables
 from ..tables.trash import InTrash
-from .finding import Finding
+from .finding import Finding, found, unchanged
+
+_PURGE = "This ends when its hour of the trash expires. Report it, with the logs of the metaservers"
 
 
 def check_trash(tables: Tables) -> Iterator[Finding]:
+    """Every finding."""
+    yield from _check_counters(tables)
+    yield from _check_names(tables)
+
+
+def _check_names(tables: Tables) -> Iterator[Finding]:
+    """Files and their names in the trash refer to each other."""
+    tree = tables.trash.tree
+    for key, _ in tables.kv.scan(keys.TRASH_INODE):
+        number = keys.last_number(key)
+        deleted, names = tree.deleted(number), sum(1 for _ in tree.directories_of(number))
+        if tables.inodes.get(number) is None:
+            yield Finding(f"inode {number}", "it is gone, and has a name in the trash", (), _PURGE)
+        elif deleted is not None and deleted.names != names:
+            reason = f"it has {names} names in the trash, and counts {deleted.names}"
+            yield Finding(f"inode {number}", reason, (), _PURGE)
+    for key, packed in tables.kv.scan(keys.TRASHED):
+        number = keys.last_number(key)
+        orphan = keys.numbered(keys.ORPHAN, number)
+        has_name = tree.has_name(number) or tables.trash.bins.names_of(number)
+        if not has_name and tables.kv.get(orphan) is None:
+            changes = unchanged(key, packed), RecordChange(orphan, None, b"")
+            yield found(f"inode {number}", "it is in the trash, and has no name there", *changes)
+
+
+def _check_counters(tables: Tables) -> Iterator[Finding]:
     """The counters of volumes that are wrong."""
     counted: dict[int, InTrash] = {}
     for key, _ in tables.kv.scan(keys.TRASHED):

@@ -19,6 +19,7 @@ from . import (  # noqa: F401
     reap,
     reintegrate,
     rename,
+    restore,
     rmdir,
     sessions,
     setattr,

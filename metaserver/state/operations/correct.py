@@ -6,10 +6,11 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from .. import keys
 from ..effects import Context
-from ..entries import CorrectCounts, CorrectRecords, RaiseNumbers, Reconnect
-from ..tables.catalog import Tables
+from ..entries import CorrectCounts, CorrectRecords, CorrectUsage, RaiseNumbers, Reconnect
+from ..tables.catalog import Tables, check_migrated
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
+from ..tables.owner_usage import Owner, key_of
 from ..versions import CORRECTIONS
 from .registry import Perform, operation
 
@@ -19,6 +20,7 @@ _CORRECTED = frozenset(
     for key in (
         *(keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, keys.ORPHAN),
         *(keys.MAP, keys.SPANS, keys.DROPPED, keys.CHUNK, keys.VOLUME, keys.TRASHED),
+        keys.BACK_REFERENCE,
     )
 )
 """The tables of files and volumes. Of the others something may also be in memory."""
@@ -106,6 +108,22 @@ def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> P
                 tables.volumes.put(volume)
         for change in request.in_trash:
             tables.trash.correct(change.volume, change.inodes, change.stored_bytes)
+        return Done()
+
+    return perform
+
+
+@operation(CorrectUsage)
+def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Perform:
+    """See the request."""
+    check_migrated(tables)
+    amounts = [*map(int, request.amounts)]
+
+    def perform(context: Context) -> Message:
+        if request.directory:
+            tables.sizes.add(request.directory, amounts)
+        else:
+            tables.owners.counters.add(key_of(Owner(*request.owner)), amounts)
         return Done()
 
     return perform

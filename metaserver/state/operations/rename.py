@@ -98,7 +98,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
         else:
             tables.names.remove(old.directory, old.name, old_dentry, context.time_ns)
         if new_dentry is not None and displaced is not None:
-            tables.trash.lost_name(new.directory, new.name, new_dentry, context)
+            tables.trash.lost_name(new.directory, new.name, new_dentry, context, is_replaced=True)
             tables.names.replace(new.directory, new.name, new_dentry, moved, context.time_ns)
             tables.inodes.lose_name(displaced, context)
         else:
@@ -154,7 +154,7 @@ def _put_all(
         tables.inodes.put(new.directory)
         for inode in (moved, displaced):
             if inode is not None and inode.kind is Kind.DIRECTORY and inode.links:
-                tables.trash.moved(inode)
+                tables.trash.bins.moved(inode)
     return RenameDone(
         moved.attributes(),
         old.directory.attributes(),

@@ -17,7 +17,7 @@ from .unlink import remove
 def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) -> Perform:
     """NOT_A_DIRECTORY, NOT_EMPTY, or IN_USE for the root of a volume."""
     if is_in_trash(request.parent):
-        return discard(tables, request.parent, request.name)
+        return discard(tables, request.parent, request.name, is_directory=True)
     check_name(request.name)
     directory = tables.inodes.living_directory(request.parent)
     dentry = tables.names.require(directory, request.name)

@@ -1,4 +1,6 @@
-"""The trash: SetTrash, EmptyBin, and the removal of names from it."""
+"""The trash: SetTrash, EmptyBin, PurgeHour, and the removal of names from it."""
+
+from msgspec.structs import replace
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -6,15 +8,18 @@ from ....fs.messages.base import Done, Message
 from ....fs.messages.meta import Removed
 from ....fs.messages.snapshots import SetTrash
 from ....fs.snapshot_inodes import TRASH, split
+from .. import trash_view
 from ..effects import Context
-from ..entries import EmptyBin
+from ..entries import EmptyBin, PurgeHour
 from ..tables.catalog import Tables
-from ..tables.trash import DEFAULT, Bin, in_bin
+from ..tables.dentries import printable
+from ..tables.trash import DEFAULT
+from ..tables.trash_bins import Bin, in_bin
 from .registry import Perform, operation
 from .snapshots import check_version
 
 KEPT_MAX_S = 60 * 24 * 3_600
-"""The bins of so long a time fit beside each other for a volume."""
+"""The hours of a volume are searched one by one."""
 
 
 @operation(SetTrash)
@@ -36,11 +41,22 @@ def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
 @operation(EmptyBin)
 def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
     """See the request."""
-    found = next((one for one in tables.trash.bins if one.epoch == request.epoch), None)
+    found = next((one for one in tables.trash.bins.living if one.epoch == request.epoch), None)
 
     def perform(context: Context) -> Message:
         if found is not None:
-            tables.trash.remove(found)
+            tables.trash.bins.remove(found)
+        return Done()
+
+    return perform
+
+
+@operation(PurgeHour)
+def purge_hour(tables: Tables, request: PurgeHour, payload: Buffer) -> Perform:
+    """See the request."""
+
+    def perform(context: Context) -> Message:
+        tables.trash.tree.purge(request.volume, request.hour, context)
         return Done()
 
     return perform
@@ -48,25 +64,51 @@ def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
 
 def bin_with(tables: Tables, number: int) -> Bin:
     """The bin with this number. STALE_HANDLE: it was emptied."""
-    found = tables.trash.numbered(number)
+    found = tables.trash.bins.numbered(number)
     if found is None:
         raise TideError(Code.STALE_HANDLE, "this part of the trash was emptied")
     return found
 
 
-def discard(tables: Tables, parent: int, name: bytes) -> Perform:
+def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> Perform:
     """Remove a name from a directory in the trash, for good."""
+    is_top = split(parent)[0] == TRASH
+    if not tables.totals.migrated_index or not (is_top or trash_view.is_in_tree(tables, parent)):
+        return _discard_in_bin(tables, parent, name)
+    tree, where = tables.trash.tree, f"{printable(name)} in the trash"
+    directory = trash_view.directory_at(tables, parent)
+    entry = tree.find(directory, name)
+    if entry is None:
+        raise TideError(Code.NO_ENTRY, where)
+    if entry.is_directory != is_directory:
+        raise TideError(Code.NOT_A_DIRECTORY if is_directory else Code.IS_A_DIRECTORY, where)
+    before = trash_view.attributes_at(tables, trash_view.number_of(entry))
+    if is_directory and before.size:
+        raise TideError(Code.NOT_EMPTY, where)
+
+    def perform(context: Context) -> Message:
+        tree.remove(directory, name, entry, context)
+        tree.put(directory)
+        gone = replace(before, links=0, change=before.change + 1)
+        if not is_directory and tree.has_name(entry.target):
+            gone = trash_view.attributes_at(tables, before.inode)
+        return Removed(gone, trash_view.of_directory(tables, directory))
+
+    return perform
+
+
+def _discard_in_bin(tables: Tables, parent: int, name: bytes) -> Perform:
     number, directory = split(parent)
     if number == TRASH:
         raise TideError(Code.NOT_PERMITTED, "the trash is emptied in time")
     where = bin_with(tables, number)
-    found = tables.trash.check_discard(where, directory, name)
-    above = tables.trash.inode(where, directory)
+    found = tables.trash.bins.check_discard(where, directory, name)
+    above = tables.trash.bins.inode(where, directory)
     if above is None:
         raise TideError(Code.STALE_HANDLE, "this part of the trash was emptied")
 
     def perform(context: Context) -> Message:
-        tables.trash.discard(where, directory, name, context)
+        tables.trash.bins.discard(where, directory, name, context)
         found.links = 0
         return Removed(in_bin(found.attributes(), where), in_bin(above.attributes(), where))
 

@@ -19,7 +19,7 @@ from .trash import discard
 def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
     """IS_A_DIRECTORY for a directory, as on Linux."""
     if is_in_trash(request.parent):
-        return discard(tables, request.parent, request.name)
+        return discard(tables, request.parent, request.name, is_directory=False)
     check_name(request.name)
     directory = tables.inodes.living_directory(request.parent)
     dentry = tables.names.require(directory, request.name)

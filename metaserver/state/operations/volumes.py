@@ -108,9 +108,7 @@ def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Per
             for snapshot in tables.history.snapshots:
                 if snapshot.volume == volume.root:
                     tables.history.end(snapshot)
-            for one in tables.trash.bins:
-                if one.volume == volume.root:
-                    tables.trash.remove(one)
+            tables.trash.remove_volume(volume.root)
         if root is not None and root.links:
             if root.mounted_in:
                 _unmount(tables, volume, root, context)

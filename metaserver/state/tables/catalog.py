@@ -21,6 +21,8 @@ from .owner_usage import OwnerUsage
 from .servers import Servers
 from .sessions import Sessions
 from .trash import Trash
+from .trash_bins import Bins
+from .trash_tree import TrashTree
 from .tree_sizes import TreeSizes
 from .usage_counting import UsageCounting
 from .volumes import Volumes
@@ -45,7 +47,9 @@ class Tables:
         self.xattrs = Xattrs(history)
         self.inline = InlineBytes(history, self.inodes)
         self.chunks = Chunks(history, self.inodes, self.totals)
-        self.trash = Trash(kv, self.volumes, self.inodes, self.names, self.xattrs)
+        tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
+        bins = Bins(kv, self.inodes, self.names, self.xattrs)
+        self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)
         self.sessions = Sessions(kv)
         self.servers = Servers(kv)
         self.accesses = Accesses(kv)

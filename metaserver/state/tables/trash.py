@@ -1,70 +1,33 @@
-"""The trash: what was deleted or replaced, for a while.
+"""The trash: deleted and replaced files, retained for a period that each volume sets.
 
-A file whose last name is removed, and that nobody has open any more, stays as it is.
-Its names are kept in *bins*, one for each hour and volume. So a deletion copies no bytes, however
-large the file is. Of a directory its record is kept, with the times that it had before something
-was removed from it.
+A file whose last name is removed, and that no session has open, keeps its records if the trash has
+a name for it. So a deletion copies no data. Such a file counts for the trash, and for no quota.
 
-A bin shows a tree: the names that were removed, and the directories that lead to them. A name
-whose file has another one stays hidden, and appears with the last one. If a name is removed several
-times, the earlier ones are numbered like the backups of cp(1): ``NAME.~1~`` is the first.
+The names are in ``trash_tree.py``. Those that were deleted before the migration to cluster version
+3 are in ``trash_bins.py``, and stay there until they expire.
 """
 
-import heapq
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
-from ....fs.attributes import Attributes, Kind
-from ....fs.codec import decode, pack, unpack
-from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message
-from ....fs.replicated_limits import NAME_MAX_BYTES
-from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in
+from ....fs.codec import pack, unpack
 from .. import keys
-from ..effects import Context, Orphaned
+from ..effects import Context
 from ..kv import KeyValue
-from .dentries import Dentry, Listed, Names
-from .inode import Inode, decoded
+from ..records import Totals
+from .dentries import Dentry
+from .inode import Inode
 from .inodes import Inodes
+from .trash_bins import Bins
+from .trash_tree import TrashTree
 from .volumes import Volumes
-from .xattrs import Xattrs
 
-BIN_NS = 3_600 * 10**9
 DEFAULT = 0
 """In place of a volume: the setting of those that have none."""
-BINS_MAX = NUMBER_END - TRASH - 1
-EARLIER_MAX = 9
-"""So many earlier ones of a name are in a bin: a database removes its journal at each commit."""
-_LIVING = 0
-"""The number of a directory that is still there, if a removed one has its name."""
-_COOKIES = 16
-"""For each cookie of a directory a bin has so many: the name, the earlier ones, a living one."""
-
-_LEADS = b"z"
-"""In a bin: (directory, subdirectory) where something below was removed."""
-_ALL_BINS = 0
-"""In place of an epoch, for the following two."""
-_LEADS_INTO = b"w"
-"""(directory, epoch): something below it is in that bin."""
-_NAMES = b"y"
-"""The number of names of an inode."""
-
-
-class Bin(Message):
-    """What was deleted in a volume within an hour. ``removed``: it is still to be emptied."""
-
-    epoch: int
-    number: int
-    volume: int
-    begun_ns: int
-    removed: bool = False
 
 
 class InTrash(NamedTuple):
-    """What is set for a volume (``kept_s`` None: nothing), and how much it has in the trash."""
+    """The retention of a volume (``kept_s`` None: not set), and the usage of its trash."""
 
     kept_s: int | None = None
     inodes: int = 0
@@ -76,35 +39,29 @@ class InTrash(NamedTuple):
         return self._replace(inodes=self.inodes + more, stored_bytes=stored_bytes)
 
 
-class _Kept(NamedTuple):
-    """A directory as it was before names were removed from it, and its ``change`` after that."""
-
-    inode: Inode
-    change: int
-
-
 class Trash:
-    """All bins."""
+    """The retention and the usage of each volume's trash."""
 
     def __init__(
         self,
         kv: KeyValue,
+        totals: Totals,
         volumes: Volumes,
         inodes: Inodes,
-        names: Names,
-        xattrs: Xattrs,
+        tree: TrashTree,
+        bins: Bins,
     ) -> None:
         self._kv = kv
+        self._totals = totals
         self._volumes = volumes
         self._inodes = inodes
-        self._names = names
-        self._xattrs = xattrs
-        self._bins = [decode(Bin, packed) for _, packed in kv.scan(keys.BIN)]
+        self.tree = tree
+        self.bins = bins
         self._of_volumes = {
             keys.last_number(key): InTrash(*unpack(packed)) for key, packed in kv.scan(keys.TRASH)
         }
 
-    # --- what is set, and what is used
+    # --- settings and usage
 
     def of(self, volume: int) -> InTrash:
         """The record of a volume."""
@@ -116,12 +73,12 @@ class Trash:
         self._of_volumes[volume] = record
 
     def kept_s(self, volume: int) -> int | None:
-        """For how long what is deleted in a volume is kept; None: that was never set."""
+        """The retention of a volume; None: it was never set."""
         own = self.of(volume).kept_s
         return self.of(DEFAULT).kept_s if own is None else own
 
     def set_kept(self, volume: int, seconds: int) -> None:
-        """Keep what is deleted in a volume for so long."""
+        """Set the retention of a volume."""
         self.put(volume, self.of(volume)._replace(kept_s=seconds))
 
     def volumes(self) -> Iterable[int]:
@@ -129,7 +86,7 @@ class Trash:
         return self._of_volumes.keys()
 
     def correct(self, volume: int, inodes: int, stored_bytes: int) -> None:
-        """Add what is missing in the record of a volume."""
+        """Add to the usage of a volume."""
         now = self.of(volume)
         more = now._replace(
             inodes=now.inodes + inodes, stored_bytes=now.stored_bytes + stored_bytes
@@ -137,310 +94,64 @@ class Trash:
         self.put(volume, more)
 
     def inodes(self) -> int:
-        """How many inodes are in all of it."""
+        """The number of inodes in the trash of all volumes."""
         return sum(record.inodes for record in self._of_volumes.values())
 
     def stored_bytes(self) -> int:
-        """How much all of it takes."""
+        """The space that they use."""
         return sum(record.stored_bytes for record in self._of_volumes.values())
 
-    # --- bins
+    # --- deletions
 
-    @property
-    def bins(self) -> Sequence[Bin]:
-        """Those that can be looked at, the oldest first."""
-        return [one for one in self._bins if not one.removed]
+    def lost_name(
+        self,
+        directory: Inode,
+        name: bytes,
+        dentry: Dentry,
+        context: Context,
+        *,
+        is_replaced: bool = False,
+    ) -> None:
+        """A name is about to be removed from a directory, or to be given to another inode."""
+        volume = directory.volume
+        is_kept = bool(self.kept_s(volume)) and not self._volumes.get(volume).removed
+        has_tree = self._totals.migrated_index > 0
+        self.bins.lost_name(directory, name, dentry, context, is_kept=is_kept and not has_tree)
+        if is_kept and has_tree:
+            inode = self._inodes.require(dentry.inode)
+            self.tree.add(directory, name, inode, context, is_replaced=is_replaced)
 
-    def numbered(self, number: int) -> Bin | None:
-        """The one of them with this number."""
-        return next((one for one in self.bins if one.number == number), None)
+    def take(self, inode: Inode) -> bool:
+        """Whether the trash has a name for an orphan that no session has open. Then it stays."""
+        stays = self.bins.names_of(inode.number) > 0 or self.tree.has_name(inode.number)
+        if not stays:
+            self.release(inode)
+        elif self._totals.migrated_index and self._inodes.is_trashed(inode.number):
+            self._inodes.enter_trash(inode)  # it has lost its names in only one of the two parts
+        else:
+            self._inodes.enter_trash(inode)
+            self.put(inode.volume, self.of(inode.volume).with_one(inode, 1))
+        return stays
 
-    def _put(self, record: Bin) -> None:
-        self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
-        others = [one for one in self._bins if one.epoch != record.epoch]
-        self._bins = sorted([*others, record], key=lambda one: one.epoch)
+    def release(self, inode: Inode) -> None:
+        """An inode is about to be restored or deleted, and stops counting for the trash."""
+        if self._inodes.leave_trash(inode):
+            self.put(inode.volume, self.of(inode.volume).with_one(inode, -1))
 
-    def _bin(self, volume: int, context: Context) -> Bin | None:
-        """That of this hour. None: no number is free, which the leader prevents."""
-        hour_ns = context.time_ns - context.time_ns % BIN_NS
-        for one in reversed(self._bins):
-            if one.volume == volume and one.begun_ns == hour_ns and not one.removed:
-                return one
-        if len(self._bins) >= BINS_MAX:
-            return None
-        taken = {one.number for one in self._bins}
-        number = next(one for one in range(TRASH + 1, NUMBER_END) if one not in taken)
-        made = Bin(context.log_index, number, volume, hour_ns)
-        self._put(made)
-        return made
+    # --- purging
 
-    def remove(self, record: Bin) -> None:
-        """Nobody sees it any more; ``sweep`` does the rest."""
-        self._put(replace(record, removed=True))
+    def remove_volume(self, volume: int) -> None:
+        """Purge the trash of a volume that is removed."""
+        for one in self.bins.living:
+            if one.volume == volume:
+                self.bins.remove(one)
+        self.tree.purge_volume(volume)
 
     @property
     def has_removed(self) -> bool:
         """Whether there is anything to sweep."""
-        return any(one.removed for one in self._bins)
+        return self.bins.has_removed or self.tree.has_purged
 
-    # --- deletions
-
-    def lost_name(self, directory: Inode, name: bytes, dentry: Dentry, context: Context) -> None:
-        """A name is about to be removed from a directory, or to lead to something else."""
-        volume = directory.volume
-        is_kept = self.kept_s(volume) and not self._volumes.get(volume).removed
-        now = self._bin(volume, context) if is_kept else None
-        dentry = Dentry(dentry.inode, dentry.kind, dentry.cookie * _COOKIES)
-        if dentry.kind == Kind.DIRECTORY:
-            removed = self._inodes.require(dentry.inode)
-            for epoch in self._leads_into(removed):  # earlier hours still need it
-                if now is None or epoch != now.epoch:
-                    self._add_name(epoch, directory.number, name, dentry, context)
-                    if self._kept(_inode_key(epoch, removed.number)) is None:
-                        self._keep_directory(epoch, removed)
-            if now is not None:
-                self._keep_directory(now.epoch, removed)
-        if now is not None:
-            self._keep_directory(now.epoch, directory)
-            self._add_name(now.epoch, directory.number, name, dentry, context)
-
-    def moved(self, directory: Inode) -> None:
-        """A directory has another parent. What was removed below it is found there."""
-        for epoch in self._leads_into(directory):
-            self._keep_way(epoch, directory)
-
-    def _leads_into(self, directory: Inode) -> list[int]:
-        """The epochs of the bins that have something below a directory."""
-        if not self._bins:
-            return []
-        prefix = keys.binned(_ALL_BINS, keys.numbered(_LEADS_INTO, directory.number))
-        found = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
-        return [one.epoch for one in self.bins if one.epoch in found]
-
-    def _add_name(
-        self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
-    ) -> None:
-        before = self._find(epoch, directory, name)
-        if before is not None:
-            self._keep_earlier(epoch, directory, name, before)
-            self._forget_name(epoch, directory, name, before, context)
-        self._put_name(epoch, directory, name, dentry)
-
-    def _keep_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
-        """Under the next number, if there is one."""
-        for number in range(1, EARLIER_MAX + 1):
-            other, cookie = _numbered(name, number), dentry.cookie // _COOKIES * _COOKIES + number
-            line = keys.binned(epoch, keys.paired(keys.LISTING, directory, cookie))
-            if self._find(epoch, directory, other) is None and self._kv.get(line) is None:
-                self._put_name(epoch, directory, other, dentry._replace(cookie=cookie))
-                return
-
-    def _put_name(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
-        self._kv.put(keys.binned(epoch, keys.named(keys.DENTRY, directory, name)), pack(dentry))
-        line = keys.paired(keys.LISTING, directory, dentry.cookie)
-        self._kv.put(keys.binned(epoch, line), pack((dentry.inode, name)))
-        if dentry.kind != Kind.DIRECTORY:
-            self._count(dentry.inode, 1)
-
-    def _keep_directory(self, epoch: int, directory: Inode) -> None:
-        """Keep its times from before something was removed, and the way that leads to it."""
-        key = _inode_key(epoch, directory.number)
-        kept = self._kept(key)
-        is_new = kept is None or kept.change != directory.change
-        inode = directory if is_new or kept is None else kept.inode
-        self._kv.put(key, pack((pack(inode), directory.change + 1)))
-        for name, value in [*self._xattrs.of(directory.number)] if is_new and inode.xattrs else ():
-            xattr = keys.named(keys.XATTR, directory.number, name)
-            self._kv.put(keys.binned(epoch, xattr), value)
-        if kept is None:
-            self._keep_way(epoch, directory)
-
-    def _keep_way(self, epoch: int, directory: Inode) -> None:
-        while directory.number != directory.volume:
-            way = keys.binned(epoch, keys.paired(_LEADS, directory.parent, directory.number))
-            if self._kv.get(way) is not None:
-                return
-            self._kv.put(way, b"")
-            self._kv.put(_into_key(directory.number, epoch), b"")
-            directory = self._inodes.require(directory.parent)
-
-    def _kept(self, key: bytes) -> _Kept | None:
-        packed = self._kv.get(key)
-        if packed is None:
-            return None
-        inode, change = unpack(packed)
-        return _Kept(decoded(inode), change)
-
-    def _count(self, inode: int, more: int) -> int:
-        key, count = _names_key(inode), self._links(inode) + more
-        if count:
-            self._kv.put(key, pack(count))
-        else:
-            self._kv.delete(key)
-        return count
-
-    def take(self, inode: Inode) -> bool:
-        """Whether the trash has a name of an orphan that nobody has open. Then it stays."""
-        stays = self._links(inode.number) > 0
-        if stays:
-            self._inodes.enter_trash(inode)
-        if stays or self._inodes.leave_trash(inode):
-            self.put(inode.volume, self.of(inode.volume).with_one(inode, 1 if stays else -1))
-        return stays
-
-    def _links(self, inode: int) -> int:
-        """How many names an inode has in the trash."""
-        packed = self._kv.get(_names_key(inode))
-        return 0 if packed is None else int(unpack(packed))
-
-    # --- what can be seen
-
-    def inode(self, record: Bin, number: int) -> Inode | None:
-        """An inode in a bin; None: it is not there, or still alive."""
-        if self._inodes.is_trashed(number):
-            inode = self._inodes.require(number)
-            inode.links = self._links(number)
-            return inode
-        kept = self._kept(_inode_key(record.epoch, number))
-        if kept is not None:
-            return kept.inode
-        alive = self._inodes.get(number)
-        is_root = number == record.volume
-        return alive if alive is not None and (is_root or self._leads_to(record, alive)) else None
-
-    def _leads_to(self, record: Bin, directory: Inode) -> bool:
-        way = keys.paired(_LEADS, directory.parent, directory.number)
-        return self._kv.get(keys.binned(record.epoch, way)) is not None
-
-    def find(self, record: Bin, directory: int, name: bytes) -> Inode | None:
-        """What has this name in a directory of a bin."""
-        dentry = self._find(record.epoch, directory, name)
-        if dentry is not None:
-            return self.inode(record, dentry.inode)
-        number = self._names.resolve(directory, name)
-        if name.endswith(_numbered(b"", _LIVING)):
-            ways = self._ways(record, directory, 0)
-            number = next((one.inode for one in ways if one.name == name), 0)
-        alive = self._inodes.get(number)
-        if alive is None or alive.kind is not Kind.DIRECTORY or not self._leads_to(record, alive):
-            return None
-        return self.inode(record, alive.number)
-
-    def listing(self, record: Bin, directory: int, cookie: int) -> Iterator[tuple[Listed, Inode]]:
-        """The names behind ``cookie``, by cookie."""
-        both = self._removed(record, directory, cookie), self._ways(record, directory, cookie)
-        for listed in heapq.merge(*both, key=lambda one: one.cookie):
-            found = self.inode(record, listed.inode)
-            if found is not None:
-                yield listed, found
-
-    def _removed(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
-        """The names that were removed from a directory."""
-        prefix = keys.binned(record.epoch, keys.numbered(keys.LISTING, directory))
-        after = keys.binned(record.epoch, keys.paired(keys.LISTING, directory, cookie))
-        for key, packed in self._kv.scan(prefix, after):
-            inode, name = unpack(packed)
-            yield Listed(keys.last_number(key), name, inode)
-
-    def _ways(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
-        """The directories that are still there, and lead to something that was removed."""
-        prefix = keys.binned(record.epoch, keys.numbered(_LEADS, directory))
-        leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
-        alive = {inode for inode in leading if self._is_in(inode, directory)}
-        lines = self._names.listing(directory, max(0, (cookie + 1) // _COOKIES - 1))
-        for line in islice((one for one in lines if one.inode in alive), len(alive)):
-            is_taken = self._find(record.epoch, directory, line.name) is not None
-            name = _numbered(line.name, _LIVING) if is_taken else line.name
-            yield Listed((line.cookie + 1) * _COOKIES - 1, name, line.inode)
-
-    def _is_in(self, number: int, directory: int) -> bool:
-        inode = self._inodes.get(number)
-        return inode is not None and inode.links > 0 and inode.parent == directory
-
-    def xattrs(self, record: Bin, number: int) -> dict[bytes, bytes]:
-        """The extended attributes of an inode in a bin."""
-        prefix = keys.binned(record.epoch, keys.numbered(keys.XATTR, number))
-        start = len(prefix)
-        kept = {key[start:]: value for key, value in self._kv.scan(prefix)}
-        return kept or dict(self._xattrs.of(number))
-
-    # --- removal from the trash
-
-    def discard(self, record: Bin, directory: int, name: bytes, context: Context) -> None:
-        """Remove a name for good. NO_ENTRY, NOT_EMPTY."""
-        dentry = self._find(record.epoch, directory, name)
-        assert dentry is not None, "checked before"
-        self._forget_name(record.epoch, directory, name, dentry, context)
-
-    def check_discard(self, record: Bin, directory: int, name: bytes) -> Inode:
-        """The inode with this name, if the name can be removed from the trash."""
-        dentry = self._find(record.epoch, directory, name)
-        found = None if dentry is None else self.inode(record, dentry.inode)
-        if found is None:
-            raise TideError(Code.NO_ENTRY, "in the trash: what leads to something stays")
-        if found.kind is Kind.DIRECTORY and next(self.listing(record, found.number, 0), None):
-            raise TideError(Code.NOT_EMPTY, "a directory in the trash")
-        return found
-
-    def _find(self, epoch: int, directory: int, name: bytes) -> Dentry | None:
-        key = keys.binned(epoch, keys.named(keys.DENTRY, directory, name))
-        packed = self._kv.get(key)
-        return None if packed is None else Dentry(*unpack(packed))
-
-    def _forget_name(
-        self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
-    ) -> None:
-        listing = keys.paired(keys.LISTING, directory, dentry.cookie)
-        self._kv.delete(keys.binned(epoch, keys.named(keys.DENTRY, directory, name)))
-        self._kv.delete(keys.binned(epoch, listing))
-        self._release(dentry, context)
-
-    def _release(self, dentry: Dentry, context: Context) -> None:
-        """A name is gone. With its last one a file is an orphan again; until that is deleted it
-        counts for the trash."""
-        number = dentry.inode
-        is_last = dentry.kind != Kind.DIRECTORY and not self._count(number, -1)
-        if is_last and self._inodes.is_trashed(number):
-            self._inodes.begin_unnamed(self._inodes.require(number), linkable=False)
-            context.effects.append(Orphaned(number))
-
-    def sweep(self, most: int, context: Context) -> int:
-        """Delete up to ``most`` records of removed bins; how many these were."""
-        swept = 0
-        while swept < most and self.has_removed:
-            record = next(one for one in self._bins if one.removed)
-            prefix = keys.binned(record.epoch, b"")
-            found = list(islice(self._kv.scan(prefix), most - swept))
-            for key, packed in found:
-                self._kv.delete(key)
-                if key.startswith(prefix + keys.DENTRY):
-                    self._release(Dentry(*unpack(packed)), context)
-                elif key.startswith(prefix + _LEADS):
-                    self._kv.delete(_into_key(keys.last_number(key), record.epoch))
-            swept += len(found)
-            if swept < most:
-                self._kv.delete(keys.numbered(keys.BIN, record.epoch))
-                self._bins = [one for one in self._bins if one.epoch != record.epoch]
-        return swept
-
-
-def in_bin(attributes: Attributes, where: Bin) -> Attributes:
-    """With the number that an inode has in a bin."""
-    return replace(attributes, inode=inode_in(where.number, attributes.inode))
-
-
-def _numbered(name: bytes, number: int) -> bytes:
-    suffix = b".~%d~" % number
-    return name[: NAME_MAX_BYTES - len(suffix)] + suffix
-
-
-def _inode_key(epoch: int, directory: int) -> bytes:
-    return keys.binned(epoch, keys.numbered(keys.INODE, directory))
-
-
-def _names_key(inode: int) -> bytes:
-    return keys.binned(_ALL_BINS, keys.numbered(_NAMES, inode))
-
-
-def _into_key(directory: int, epoch: int) -> bytes:
-    return keys.binned(_ALL_BINS, keys.paired(_LEADS_INTO, directory, epoch))
+    def sweep(self, most: int, context: Context) -> None:
+        """Delete up to ``most`` records of purged hours."""
+        self.tree.sweep(most - self.bins.sweep(most, context), context)

@@ -1,66 +1,109 @@
-"""What is taken out of the trash, and when."""
+"""Which hours of the trash the leader purges, and when."""
 
 from types import SimpleNamespace
 
+import pytest
 import trio
-from tidefs.fs.messages.meta import Unlink
-from tidefs.fs.messages.volumes import Settings, SetVolume
-from tidefs.fs.snapshot_inodes import inode_in
-from tidefs.metaserver.service.trash_keeper import IN_USE_S, TrashKeeper, due
-from tidefs.metaserver.state.entries import Reap
-from tidefs.metaserver.state.tables.trash import BIN_NS, Bin
+from tidefs.fs.messages.meta import Commit, Patch, Unlink
+from tidefs.fs.messages.snapshots import SetTrash
+from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
+from tidefs.metaserver.service import trash_keeper
+from tidefs.metaserver.service.trash_keeper import SETTLES_S, TICK_S, TrashKeeper
+from tidefs.metaserver.state.entries import Noop, Reap
 
-HERE, THERE = 1, 7
-HOUR_S = 3_600
-BINS = [
-    Bin(2 * hour + number, number, volume, hour * BIN_NS)
-    for hour in range(10)
-    for number, volume in enumerate((HERE, THERE))
-]
+DAY_S = 86_400
+YEAR_NS = 365 * DAY_S * 10**9
 
 
-def hours(found, volume):
-    return [one.begun_ns // BIN_NS for one in found if one.volume == volume]
+class Leading:
+    """A state, and the keeper of its leader."""
+
+    def __init__(self, cluster, nursery):
+        self.cluster = cluster
+        self.ahead_ns = 0
+        self.servers = []
+        cluster.do(SetTrash(0, 2 * DAY_S))
+        self.other = cluster.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
+        driver = SimpleNamespace(perform=self._perform, space=None)
+        clock = SimpleNamespace(wall_ns=lambda: cluster.now + self.ahead_ns)
+        chunks = SimpleNamespace(servers=SimpleNamespace(up=lambda: self.servers))
+        self.keeper = TrashKeeper(cluster.state, driver, clock, chunks, DAY_S, self._sweep)
+        nursery.start_soon(self.keeper.run)
+
+    async def _perform(self, request):
+        return self.cluster.do(request)
+
+    def _sweep(self):
+        while self.cluster.state.has_leftovers() or self.cluster.state.has_orphans():
+            self.cluster.do(Reap(self.cluster.state.orphans()))
+
+    def delete(self, volume, size=1, files=1):
+        for _ in range(files):
+            file = self.cluster.file(b"file", volume)
+            self.cluster.do(Commit(file, 0, None, [Patch(0, size)], [], 0, False), bytes(size))
+            self.cluster.do(Unlink(volume, b"file"))
+        self._sweep()
+
+    def files(self):
+        """How many the trash of each volume has."""
+        return [self.cluster.state.tables.trash.of(one).inodes for one in (1, self.other)]
 
 
-def test_each_volume_keeps_it_for_its_own_time():
-    kept_s = {HERE: 5 * HOUR_S, THERE: 0}.get
-    found = due(BINS, kept_s, 10 * BIN_NS, (), is_full=False)
-    assert hours(found, HERE) == [0, 1, 2, 3]
-    assert hours(found, THERE) == [*range(9)], "also what was kept before that was set"
+@pytest.fixture
+def leading(cluster, nursery):
+    return Leading(cluster, nursery)
 
 
-def test_a_full_volume_loses_its_oldest_hour():
-    found = due(BINS, lambda volume: 100 * HOUR_S, 10 * BIN_NS, [THERE], is_full=False)
-    assert (hours(found, HERE), hours(found, THERE)) == ([], [0])
+async def test_each_volume_has_its_own_retention_also_in_an_idle_cluster(leading, autojump_clock):
+    cluster = leading.cluster
+    cluster.do(SetTrash(leading.other, 4 * DAY_S))
+    for _ in range(2):
+        leading.delete(1), leading.delete(leading.other)
+        cluster.pass_days(1)
+    assert leading.files() == [2, 2]
+    await trio.sleep(TICK_S + 5)
+    assert leading.files() == [1, 2]
+    cluster.pass_days(2)
+    await trio.sleep(TICK_S + 5)
+    assert leading.files() == [0, 1]
 
 
-def test_a_full_disk_takes_the_oldest_hour_of_all():
-    found = due(BINS, lambda volume: 100 * HOUR_S, 10 * BIN_NS, [HERE], is_full=True)
-    assert (hours(found, HERE), hours(found, THERE)) == ([0], [])
-    assert due([], lambda volume: None, 10 * BIN_NS, [HERE], is_full=True) == []
+async def test_a_clock_that_is_a_year_ahead_purges_nothing(leading, autojump_clock):
+    leading.delete(1)
+    leading.ahead_ns = YEAR_NS
+    await trio.sleep(3 * TICK_S)
+    assert leading.files() == [1, 0]
 
 
-async def test_it_stays_in_a_full_volume_while_somebody_uses_it(cluster, nursery, autojump_clock):
-    async def perform(request):
-        return cluster.do(request)
+async def test_an_empty_trash_adds_nothing_to_the_log(leading, autojump_clock):
+    await trio.sleep(3 * TICK_S)
+    assert Noop.METHOD not in [entry.method for entry in leading.cluster.log]
 
-    driver = SimpleNamespace(perform=perform, space=None)
-    clock = SimpleNamespace(wall_ns=lambda: cluster.now)
-    chunks = SimpleNamespace(servers=SimpleNamespace(up=list))
-    keeper = TrashKeeper(cluster.state, driver, clock, chunks, HOUR_S, lambda: None)
-    nursery.start_soon(keeper.run)
-    await trio.sleep(1)
-    cluster.do(SetVolume(HERE, Settings(inodes_max=2)))
-    file = cluster.file()
-    cluster.do(Unlink(HERE, b"file"))
-    cluster.do(Reap([file]))
-    trash = cluster.state.tables.trash
-    (hour,) = trash.bins
-    cluster.file(b"its copy")
-    for _ in range(5):
-        keeper.note_use(inode_in(hour.number, file))
-        await trio.sleep(IN_USE_S / 2)
-    assert trash.bins == [hour]
-    await trio.sleep(IN_USE_S)
-    assert trash.bins == []
+
+async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock):
+    for _ in range(3):
+        leading.delete(1, 100), leading.delete(leading.other, 100)
+        leading.cluster.pass_days(0.1)
+    leading.cluster.do(SetVolume(leading.other, Settings(bytes_max=150)))
+    await trio.sleep(10 * SETTLES_S)
+    assert leading.files() == [3, 1]
+
+
+async def test_a_full_disk_takes_the_space_of_the_largest_trash(leading, autojump_clock):
+    leading.delete(1, 10), leading.delete(leading.other, 1_000)
+    leading.servers.append(SimpleNamespace(free_bytes=0, total_bytes=100))
+    assert leading.keeper.gives_room
+    await trio.sleep(SETTLES_S / 2)
+    assert leading.files() == [1, 0]
+
+
+async def test_too_many_files_cost_only_the_volume_that_has_them(
+    leading, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(trash_keeper, "INODES_MAX", 12)
+    leading.delete(1)
+    for _ in range(3):
+        leading.cluster.pass_days(0.1)
+        leading.delete(leading.other, files=5)
+    await trio.sleep(10 * SETTLES_S)
+    assert leading.files() == [1, 10]

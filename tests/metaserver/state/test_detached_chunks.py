@@ -20,7 +20,13 @@ from tidefs.metaserver.sessions.orphan_reaper import OrphanReaper
 from tidefs.metaserver.sessions.promises import Promises
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import DoubtChunks, GrantChunk, Reap, ReserveHandles
+from tidefs.metaserver.state.entries import (
+    DoubtChunks,
+    GrantChunk,
+    PropagateSizes,
+    Reap,
+    ReserveHandles,
+)
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.tables import chunks
 from tidefs.tests.depth import deep
@@ -176,8 +182,9 @@ def test_nothing_is_remembered_of_files_that_are_gone(cluster, long, swept, at_o
     cluster.do(Reap([long]))
     assert check(cluster.state) == []
     sweep(cluster)
+    cluster.do(PropagateSizes())
     left = {key[:1] for key, _ in cluster.state.tables.kv.scan(b"")}
-    assert left == {keys.TOTALS, keys.INODE}
+    assert left == {keys.TOTALS, keys.INODE, keys.OWNER_USAGE}, "those of the root directory"
 
 
 @pytest.mark.parametrize(

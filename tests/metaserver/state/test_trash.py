@@ -1,293 +1,374 @@
-"""What is deleted can be found in the trash, as it was, until that is emptied."""
+"""The trash lists every deletion, with the permissions of that moment, and restores in place."""
 
 import random
+from collections import Counter
 
 import pytest
+from tidefs.fs import acl
 from tidefs.fs.attributes import Kind
+from tidefs.fs.codec import decode
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
+from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
 from tidefs.fs.messages.snapshots import SetTrash
-from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
-from tidefs.fs.snapshot_inodes import is_in_trash, split
+from tidefs.fs.messages.trash import INDEX_XATTR, Restore, RestoreEntries, TrashIndex
+from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
+from tidefs.fs.permissions import READ, SEARCH, User, permits
+from tidefs.fs.snapshot_inodes import split
 from tidefs.metaserver.state import keys
-from tidefs.metaserver.state.check.invariants import check, findings
+from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import ChunksDropped
-from tidefs.metaserver.state.entries import (
-    CorrectCounts,
-    EmptyBin,
-    Reap,
-    ReserveHandles,
-    UsageChange,
-)
-from tidefs.metaserver.state.read_requests import READS
+from tidefs.metaserver.state.entries import PurgeHour, RaiseVersion, Reap, ReserveHandles
+from tidefs.metaserver.state.hour_names import hour_name
+from tidefs.tests.depth import deep
+from tidefs.tests.metaserver.state.test_trash_bins import ask, grow, look, remove_all
+from tidefs.tests.mount.posix import a_list
 
 DAY_S = 86_400
 
 
 @pytest.fixture
 def trash(cluster):
-    """A cluster that keeps what is deleted for a day."""
+    """A cluster that retains deleted files for a day."""
     cluster.do(SetTrash(0, DAY_S))
     return cluster
 
 
-def ask(state, request):
-    return READS[type(request)](state, request)
-
-
-def bins(cluster, volume=1):
-    """The inodes of the bins, by name."""
-    if not any(one.volume == volume for one in cluster.state.tables.trash.bins):
-        with pytest.raises(TideError, match="no such file"):
-            ask(cluster.state, meta.Lookup(volume, b".trash"))
-        return {}
-    top = ask(cluster.state, meta.Lookup(volume, b".trash")).message.attributes.inode
-    listed = ask(cluster.state, meta.ReadDirectory(top, 0, 1000)).message.entries
-    return {one.name: one.attributes.inode for one in listed}
-
-
-def look(state, inode):
-    """All names below an inode, with what a program sees."""
-    found = {}
-    for entry in ask(state, meta.ReadDirectory(inode, 0, 1000)).message.entries:
-        seen, there = entry.attributes, entry.attributes.inode
-        same = ask(state, meta.Lookup(inode, entry.name)).message.attributes
-        assert same == seen
-        own = ask(state, meta.ListXattrs(there)).message.names
-        values = {name: ask(state, meta.GetXattr(there, name)).message.value for name in own}
-        facts = [seen.kind, seen.mode, seen.uid, seen.gid, seen.mtime_ns, values]
-        if seen.kind is Kind.DIRECTORY:
-            facts.append(look(state, there))
-        else:
-            facts += [seen.links, seen.size]
-        if seen.kind is Kind.FILE:
-            facts.append(bytes(ask(state, meta.GetContent(there, 0)).payload))
-        found[entry.name] = facts
+def listed(cluster, directory):
+    """The attributes of all entries by name, read in short pages."""
+    found, cookie, is_complete = {}, 0, False
+    while not is_complete:
+        page = ask(cluster.state, meta.ReadDirectory(directory, cookie, 3)).message
+        for entry in page.entries:
+            assert at(cluster, directory, entry.name) == entry.attributes.inode
+            found[entry.name], cookie = entry.attributes, entry.cookie
+        is_complete = page.end
     return found
 
 
-def remove_all(cluster, directory):
-    """As ``rm -r``; nobody has the files open."""
-    for entry in cluster.state.listing(directory, 0, 1000).entries:
-        inode = entry.attributes.inode
-        if entry.attributes.kind is Kind.DIRECTORY:
-            remove_all(cluster, inode)
-            cluster.do(meta.RemoveDirectory(directory, entry.name))
-        else:
-            cluster.do(meta.Unlink(directory, entry.name))
-        cluster.do(Reap([inode]))
+def at(cluster, inode, *names):
+    for name in names:
+        inode = ask(cluster.state, meta.Lookup(inode, name)).message.attributes.inode
+    return inode
 
 
-def grow(cluster, parent, depth, randomness):
-    """A tree with some of everything."""
-    for number in range(randomness.randrange(1, 4)):
-        file = cluster.file(b"file %d" % number, parent)
-        content = randomness.randbytes(5)
-        patch = [meta.Patch(0, len(content))]
-        cluster.do(meta.Commit(file, 0, None, patch, [], 0, False), content)
-        cluster.do(meta.SetXattr(file, b"user.x", b"%d" % number, 0))
-        if randomness.random() < 0.4:
-            cluster.do(meta.Link(file, parent, b"link %d" % number))
-    cluster.do(meta.MakeSymlink(parent, b"arrow", b"file 0", 3, 4))
-    if depth:
-        for number in range(randomness.randrange(1, 3)):
-            below = cluster.directory(b"dir %d" % number, parent)
-            grow(cluster, below, depth - 1, randomness)
-            cluster.do(meta.SetAttributes(below, mtime_ns=randomness.randrange(10**18)))
+def hours(cluster, volume=1):
+    """The inodes of the hours, the oldest first."""
+    try:
+        return [one.inode for one in listed(cluster, at(cluster, volume, b".trash")).values()]
+    except TideError as error:
+        if error.code is not Code.NO_ENTRY:
+            raise
+        return []
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_a_tree_that_was_removed_is_there_as_it_was(trash, seed):
+def write(cluster, name, content, parent=1, mode=0o644):
+    file = cluster.file(name, parent, mode)
+    cluster.do(meta.Commit(file, 0, None, [meta.Patch(0, len(content))], [], 0, False), content)
+    return file
+
+
+def content_of(cluster, inode):
+    return bytes(ask(cluster.state, meta.GetContent(inode, 0)).payload)
+
+
+def settle(cluster):
+    """Reap and sweep all that can be; returns the chunks that were dropped."""
+    dropped = []
+    while cluster.state.has_leftovers() or cluster.state.has_orphans():
+        cluster.do(Reap(cluster.state.orphans()))
+        dropped += [h for e in cluster.effects if isinstance(e, ChunksDropped) for h in e.handles]
+    return dropped
+
+
+def purge_all(cluster):
+    tree = cluster.state.tables.trash.tree
+    for volume in [*tree.volumes()]:
+        for hour in [*tree.hours(volume)]:
+            cluster.do(PurgeHour(volume, hour.number))
+    return settle(cluster)
+
+
+def move_back(cluster, parent, name, new_parent, new_name):
+    """The requests of a client for rename(2) out of the trash."""
+    restored = cluster.do(Restore(parent, name, new_parent, new_name, 0))
+    sources = [restored.source] if restored.attributes.kind is Kind.DIRECTORY else []
+    for source in sources:
+        cookie, is_complete = 0, False
+        while not is_complete:
+            reply = cluster.do(RestoreEntries(source, cookie))
+            sources += [number for _, number in reply.subdirectories]
+            cookie, is_complete = reply.cookie, reply.end
+    return restored.attributes.inode
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_removed_tree_is_listed_and_restored_as_it_was(trash, seed):
     project = trash.directory(b"project")
     grow(trash, project, 2, random.Random(seed))
-    kept = trash.file(b"other")
-    seen = look(trash.state, 1)
-    del seen[b"other"]
+    for number in range(70):
+        trash.file(b"many %d" % number, project)
+    seen, files = look(trash.state, 1), listed(trash, project)
     remove_all(trash, project)
     trash.do(meta.RemoveDirectory(1, b"project"))
-    assert check(trash.state) == []
-    (found,) = bins(trash).values()
-    assert is_in_trash(found)
-    assert look(trash.state, found) == seen
-    assert trash.state.attributes(kept).links == 1
+    (hour,) = hours(trash)
+    assert look(trash.state, hour) == seen
+    restored = move_back(trash, hour, b"project", 1, b"project")
+    assert look(trash.state, 1) == seen
+    assert at(trash, restored, b"file 0") == files[b"file 0"].inode, "the same inode: no copy"
+    assert trash.state.tables.trash.inodes() == 0
 
 
-def test_only_what_was_removed_is_in_it_and_what_leads_there(trash):
-    home, other = trash.directory(b"home"), trash.directory(b"other")
-    work = trash.directory(b"work", home)
-    trash.file(b"other", other)
-    lost, _ = trash.file(b"lost", work), trash.file(b"kept", work)
-    trash.do(meta.Unlink(work, b"lost"))
-    (found,) = bins(trash).values()
-    assert [*look(trash.state, found)[b"home"][-1][b"work"][-1]] == [], "it may be open"
-    trash.do(Reap([lost]))
-    assert [*look(trash.state, found)] == [b"home"]
-    assert [*look(trash.state, found)[b"home"][-1][b"work"][-1]] == [b"lost"]
-    root = ask(trash.state, meta.Lookup(found, b"..")).message.attributes.inode
-    assert ask(trash.state, meta.Lookup(root, b"..")).message.attributes.inode == 1
+def test_the_size_of_a_directory_is_the_number_of_its_entries(trash):
+    """A client ends a listing after that many names."""
+    inbox = trash.directory(b"inbox")
+    for number in range(19):
+        trash.file(b"%d" % number, inbox)
+        trash.do(meta.Unlink(inbox, b"%d" % number))
+    (hour,) = hours(trash)
+    assert listed(trash, hour)[b"inbox"].size == len(listed(trash, at(trash, hour, b"inbox"))) == 19
 
 
-def test_a_file_with_another_name_appears_with_the_last_one(trash):
-    file = trash.file(b"one")
+def test_every_version_of_a_name_is_listed_and_only_the_last_tree_is_restored(trash):
+    project = trash.directory(b"project")
+    write(trash, b"file.~2~", b"a backup", project)
+    trash.do(meta.Unlink(project, b"file.~2~"))
+    for number in range(15):
+        write(trash, b"new", b"%d" % number, project)
+        trash.do(meta.Rename(project, b"new", project, b"file", 0))
+    write(trash, b"moved", b"replaced", project)
+    write(trash, b"new", b"new", project)
+    trash.do(meta.Rename(project, b"new", project, b"moved", 0))
+    trash.do(meta.Rename(project, b"moved", 1, b"moved", 0))
+    remove_all(trash, project)
+    trash.do(meta.RemoveDirectory(1, b"project"))
+    (hour,) = hours(trash)
+    found = listed(trash, at(trash, hour, b"project"))
+    contents = {name: content_of(trash, one.inode) for name, one in found.items()}
+    assert sorted(contents.values()) == sorted(
+        [b"a backup", b"replaced", *(b"%d" % n for n in range(15))]
+    )
+    assert (contents[b"file"], contents[b"file.~1~"], contents[b"file.~3~"]) == (b"14", b"0", b"1")
+    restored = move_back(trash, hour, b"project", 1, b"project")
+    assert {*listed(trash, restored)} == {b"file", b"file.~2~"}
+    assert len(listed(trash, at(trash, hour, b"project"))) == 15
+
+
+def test_the_index_names_what_was_deleted_in_pages(trash):
+    folder = trash.directory(b"folder")
+    name = b"n" * 255
+    for _ in range(120):
+        trash.file(name, folder)
+        trash.do(meta.Unlink(folder, name))
+    (hour,) = hours(trash)
+
+    def index(directory, cookie):
+        value = ask(trash.state, meta.GetXattr(directory, INDEX_XATTR + b"%d" % cookie)).message
+        assert len(value.value) <= 65_536
+        return decode(TrashIndex, value.value)
+
+    (way,) = index(hour, 0).entries
+    assert (way.name, way.is_directory, way.is_deleted) == (b"folder", True, False)
+    first = index(at(trash, hour, b"folder"), 0)
+    second = index(at(trash, hour, b"folder"), first.entries[-1].cookie)
+    entries = first.entries + second.entries
+    assert (first.end, second.end) == (False, True)
+    assert {one.original for one in entries} == {name}
+    assert len({one.name for one in entries}) == 120
+
+
+def test_a_hard_link_is_restored_while_its_file_has_another_name(trash):
+    file = write(trash, b"one", b"public")
     trash.do(meta.Link(file, 1, b"two"))
     trash.do(meta.Unlink(1, b"one"))
-    (found,) = bins(trash).values()
-    assert trash.state.attributes(file).links == 1
-    assert look(trash.state, found) == {}
-    trash.do(meta.Unlink(1, b"two"))
-    trash.do(Reap([file]))
-    assert {name: facts[6] for name, facts in look(trash.state, found).items()} == {
-        b"one": 2,
-        b"two": 2,
-    }
+    (hour,) = hours(trash)
+    assert listed(trash, hour)[b"one"].mode == 0o644
+    trash.do(meta.Commit(file, 0, None, [meta.Patch(0, 6)], [], 0, False), b"secret")
+    assert listed(trash, hour)[b"one"].mode == 0o600, "written after the deletion"
+    move_back(trash, hour, b"one", 1, b"one")
+    assert (trash.state.attributes(file).links, trash.state.attributes(file).mode) == (2, 0o644)
 
 
-def test_what_was_replaced_is_there_and_of_many_the_first_ones_and_the_last(trash):
-    for number in range(15):
-        new = trash.file(b"new")
-        trash.do(meta.Commit(new, 0, None, [meta.Patch(0, 1)], [], 0, False), b"%x" % number)
-        old = trash.state.resolve(1, b"file")
-        trash.do(meta.Rename(1, b"new", 1, b"file", 0))
-        trash.do(Reap([old] if old else []))
-    (found,) = bins(trash).values()
-    kept = {name: facts[-1] for name, facts in look(trash.state, found).items()}
-    assert kept == {b"file": b"d"} | {b"file.~%d~" % (one + 1): b"%x" % one for one in range(9)}
-    assert check(trash.state) == []
+def test_a_restore_that_is_refused_changes_nothing(trash):
+    volume = trash.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings(bytes_max=10))).root
+    write(trash, b"file", b"deleted", volume)
+    trash.do(meta.Unlink(volume, b"file"))
+    settle(trash)
+    write(trash, b"file", b"newer", volume)
+    (hour,) = hours(trash, volume)
+    assert trash.refused(Restore(hour, b"file", volume, b"other", 0)) is Code.OVER_QUOTA
+    trash.do(SetVolume(volume, Settings(bytes_max=0)))
+    assert trash.refused(Restore(hour, b"file", volume, b"file", 1)) is Code.EXISTS
+    assert trash.refused(Restore(hour, b"file", 1, b"file", 0)) is Code.CROSS_DEVICE
+    assert trash.refused(Restore(hour, b"none", volume, b"x", 0)) is Code.NO_ENTRY
+    assert trash.refused(RestoreEntries(hour, 0)) is Code.INVALID
+    restored = move_back(trash, hour, b"file", volume, b"file")
+    assert content_of(trash, restored) == b"deleted"
+    assert content_of(trash, at(trash, hour, b"file")) == b"newer", "the replaced file"
 
 
-def test_mv_copies_out_of_it_and_removes_what_it_has_copied(trash):
+def test_a_directory_that_exceeds_the_quota_is_restored_in_part(trash):
     project = trash.directory(b"project")
-    inode = trash.file(b"file", project)
+    for name in (b"a", b"b", b"c"):
+        write(trash, name, b"1234", project)
     remove_all(trash, project)
     trash.do(meta.RemoveDirectory(1, b"project"))
-    (found,) = bins(trash).values()
-    assert trash.refused(meta.Rename(found, b"project", 1, b"back", 0)) is Code.CROSS_DEVICE
-    below = ask(trash.state, meta.Lookup(found, b"project")).message.attributes.inode
-    assert trash.refused(meta.RemoveDirectory(found, b"project")) is Code.NOT_EMPTY
-    for change in (
-        meta.MakeDirectory(below, b"new", 0o755, 0, 0),
-        meta.SetAttributes(below, mode=0o700),
-    ):
-        assert trash.refused(change) is Code.READ_ONLY
-    assert trash.do(meta.Unlink(below, b"file")).attributes.links == 0
-    trash.do(Reap([inode]))
-    with pytest.raises(TideError):
-        trash.state.attributes(inode)
-    trash.do(meta.RemoveDirectory(found, b"project"))
-    assert look(trash.state, found) == {}
-    assert trash.refused(meta.Unlink(found, b"none")) is Code.NO_ENTRY
+    settle(trash)
+    trash.do(SetVolume(1, Settings(bytes_max=9)))
+    (hour,) = hours(trash)
+    with pytest.raises(TideError, match="quota"):
+        move_back(trash, hour, b"project", 1, b"project")
+    assert [*listed(trash, at(trash, 1, b"project"))] == [b"a", b"b"]
+    assert [*listed(trash, at(trash, hour, b"project"))] == [b"c"]
 
 
-def test_each_hour_has_a_bin_that_is_emptied_little_by_little(trash, monkeypatch):
+def test_rm_r_works_in_the_trash_also_on_directories_that_still_exist(trash):
+    home = trash.directory(b"home")
+    file = trash.file(b"file", home)
+    trash.do(meta.Unlink(home, b"file"))
+    settle(trash)
+    top, (hour,) = at(trash, 1, b".trash"), hours(trash)
+    assert trash.refused(meta.RemoveDirectory(hour, b"home")) is Code.NOT_EMPTY
+    assert trash.refused(meta.Unlink(hour, b"home")) is Code.IS_A_DIRECTORY
+    assert trash.refused(meta.MakeDirectory(hour, b"new", 0o755, 0, 0)) is Code.READ_ONLY
+    trash.do(meta.Unlink(at(trash, hour, b"home"), b"file"))
+    trash.do(meta.RemoveDirectory(hour, b"home"))
+    trash.do(meta.RemoveDirectory(top, *listed(trash, top)))
+    settle(trash)
+    assert trash.state.tables.inodes.get(file) is None
+    assert hours(trash) == []
+
+
+def test_a_purged_hour_frees_its_chunks_in_bounded_steps(trash, monkeypatch):
     monkeypatch.setattr("tidefs.metaserver.state.tables.chunks.CHUNKS_DROPPED_MAX", 4)
     handles = []
-    for day in range(2):
+    for _ in range(2):
         for number in range(5):
             file, handle = trash.file(b"%d" % number), trash.do(ReserveHandles(1)).first
             written = [meta.NewChunk(0, handle, 1)]
             trash.do(meta.Commit(file, CHUNK_BYTES, None, [], written, 1, False))
             handles.append(handle)
             trash.do(meta.Unlink(1, b"%d" % number))
-            trash.do(Reap([file]))
-            assert trash.effects == []
-        assert len(bins(trash)) == day + 1
+        assert settle(trash) == []
         trash.pass_days(1)
-    assert trash.state.totals.stored_bytes == 10 * CHUNK_BYTES
     assert trash.state.volumes()[0].stored_bytes == 0
-    trash.do(EmptyBin(trash.state.tables.trash.bins[0].epoch))
-    assert len(bins(trash)) == 1
-    dropped = []
-    while trash.state.has_leftovers() or trash.state.has_orphans():
-        trash.do(Reap(trash.state.orphans()))
-        assert check(trash.state) == []
-        for effect in trash.effects:
-            dropped += effect.handles if isinstance(effect, ChunksDropped) else []
-    assert sorted(dropped) == handles[:5]
-    assert trash.state.totals.stored_bytes == 5 * CHUNK_BYTES
+    trash.do(PurgeHour(1, split(hours(trash)[0])[1]))
+    assert len(hours(trash)) == 1
+    trash.do(Reap([]))
+    assert trash.state.has_leftovers()
+    assert sorted(settle(trash)) == handles[:5]
 
 
-def test_a_volume_can_keep_nothing_and_takes_its_trash_along(trash):
+def test_a_removed_volume_takes_its_trash_along(trash):
     volume = trash.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
-    file = trash.file(parent=volume)
+    trash.file(parent=volume)
     trash.do(meta.Unlink(volume, b"file"))
-    trash.do(Reap([file]))
-    assert len(bins(trash, volume)) == 1
-    assert bins(trash) == {}
-    trash.do(SetTrash(volume, 0))
-    file = trash.file(parent=volume)
-    trash.do(meta.Unlink(volume, b"file"))
-    trash.do(Reap([file]))
-    with pytest.raises(TideError):
-        trash.state.attributes(file)
+    settle(trash)
     trash.do(RemoveVolume(volume))
-    while trash.state.has_leftovers() or trash.state.has_orphans():
-        trash.do(Reap(trash.state.orphans()))
+    settle(trash)
     assert [one.root for one in trash.state.volumes()] == [1]
-    assert not [*trash.state.tables.kv.scan(keys.BINNED)]
+    assert not [key for key, _ in trash.state.tables.kv.scan(b"") if b"\x90" <= key < b"\x95"]
 
 
-def test_a_wrong_count_is_found_and_corrected(trash):
-    trash.do(Reap([trash.file()]))
-    file = trash.file(b"lost")
-    trash.do(meta.Unlink(1, b"lost"))
-    trash.do(Reap([file]))
-    trash.do(CorrectCounts(0, 0, 0, 0, 0, [], in_trash=[UsageChange(1, 3, 70)]))
-    (wrong,) = findings(trash.state.tables)
-    assert "there are 4 inodes and 70 bytes in it instead of 1 and 0" in str(wrong)
-    for repair in wrong.repair:
-        trash.do(repair)
-    assert check(trash.state) == []
+@pytest.mark.parametrize("client_ns", [-(1 << 63), 0, (1 << 63) - 1])
+def test_a_batch_is_filed_by_the_time_of_the_cluster_in_each_volume(trash, client_ns):
+    volume = trash.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
+    trash.file(b"a"), trash.file(b"b", volume)
+    session = trash.session()
+    log = trash.apply(BeginLog(0), session=session, sequence=1).log
+    changes = [Made(meta.Unlink.METHOD, [*one], client_ns) for one in ((1, b"a"), (volume, b"b"))]
+    trash.apply(Reintegrate(log, 1, changes), session=session, sequence=2)
+    for root, name in ((1, b"a"), (volume, b"b")):
+        assert [*listed(trash, at(trash, root, b".trash", hour_name(trash.now)))] == [name]
+        (hour,) = trash.state.tables.trash.tree.hours(root)
+        assert hour.last_ns == trash.now
 
 
-def test_without_a_setting_nothing_is_kept(cluster):
-    file = cluster.file()
-    cluster.do(meta.Unlink(1, b"file"))
-    cluster.do(Reap([file]))
-    with pytest.raises(TideError):
-        cluster.state.attributes(file)
-    assert cluster.refused(SetTrash(0, 10**9)) is Code.INVALID
+def test_bins_of_version_2_stay_readable_for_the_owner_of_the_volume(new_cluster):
+    cluster = new_cluster(version=2)
+    cluster.do(SetTrash(0, DAY_S))
+    home = cluster.directory(b"home")
+    write(cluster, b"old", b"from a bin", home)
+    write(cluster, b"new", b"from the tree", home)
+    cluster.do(meta.Unlink(home, b"old"))
+    settle(cluster)
+    cluster.do(RaiseVersion(3))
+    cluster.do(meta.Unlink(home, b"new"))
+    cluster.do(meta.RemoveDirectory(1, b"home"))
+    settle(cluster)
+    name = hour_name(cluster.now)
+    found = listed(cluster, at(cluster, 1, b".trash"))
+    assert {one: found[one].mode for one in found} == {name + b".~0~": 0o700, name: 0o755}
+    old, new = (one.inode for one in found.values())
+    assert content_of(cluster, at(cluster, old, b"home", b"old")) == b"from a bin"
+    assert content_of(cluster, at(cluster, new, b"home", b"new")) == b"from the tree"
+    assert cluster.refused(Restore(old, b"home", 1, b"home", 0)) is Code.CROSS_DEVICE
+    assert check(cluster.state) == []
 
 
-def reachable(state, directory):
-    """The files below a directory of the trash, read in short pages."""
-    found, cookie, is_over = [], 0, False
-    while not is_over:
-        page = ask(state, meta.ReadDirectory(directory, cookie, 2)).message
-        for entry in page.entries:
-            cookie, there = entry.cookie, entry.attributes
-            assert ask(state, meta.Lookup(directory, entry.name)).message.attributes == there
-            is_file = there.kind is Kind.FILE
-            found += [split(there.inode)[1]] if is_file else reachable(state, there.inode)
-        is_over = page.end
-    return found
+# --- who may read what
+
+USERS = [User(1, [10]), User(2, [10]), User(3, [30])]
+LISTS = [a_list(USER_OBJ=7, USER=(bits, 3), GROUP_OBJ=5, MASK=7, OTHER=5) for bits in (0, 7)]
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(trash, seed):
-    chance, directories, deleted = random.Random(seed), [1], []
-    for step in range(240):
+def may(cluster, user, wanted, inode):
+    attributes = ask(cluster.state, meta.GetAttributes(inode)).message.attributes
+    names = ask(cluster.state, meta.ListXattrs(inode)).message.names
+    entries = None
+    if acl.ACCESS in names:
+        entries = acl.decode(ask(cluster.state, meta.GetXattr(inode, acl.ACCESS)).message.value)
+    return permits(user, wanted, attributes, entries)
+
+
+def rights_below(cluster, directory, searchers=USERS):
+    """For each name of a file below a directory: its inode, and who may list and read it."""
+    listers = tuple(one.uid for one in searchers if may(cluster, one, READ, directory))
+    searchers = [one for one in searchers if may(cluster, one, SEARCH, directory)]
+    for name, found in listed(cluster, directory).items():
+        if found.kind is Kind.DIRECTORY:
+            yield from rights_below(cluster, found.inode, searchers)
+        else:
+            readers = tuple(one.uid for one in searchers if may(cluster, one, READ, found.inode))
+            yield (directory, name), (found.inode, listers, readers)
+
+
+@pytest.mark.parametrize("seed", range(deep(6)))
+def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(trash, seed):
+    chance, directories, expected = random.Random(seed), [1], Counter()
+    for step in range(220):
         here, there = (
             (chance.choice(directories), chance.choice((b"a", b"b", b"c" * 255))) for _ in "12"
         )
+        mode, user = chance.choice((0o755, 0o755, 0o750, 0o711, 0o700, 0o744)), chance.choice(USERS)
+        owner = user.uid, user.groups[0]
         changes = [
-            meta.MakeDirectory(*here, 0o755, 0, 0),
-            meta.Create(*here, Kind.FILE, 0o644, 0, 0, 0, True, False),
-            meta.Rename(*here, *there, chance.choice((0, meta.RenameFlags.EXCHANGE))),
+            meta.MakeDirectory(*here, mode, *owner),
+            meta.Create(*here, Kind.FILE, mode, *owner, 0, True, False),
+            meta.Rename(*here, *there, 0),
             *(meta.Unlink(*here), meta.RemoveDirectory(*here)),
+            meta.SetAttributes(here[0], mode=mode),
+            meta.SetAttributes(here[0], uid=owner[0], gid=owner[1]),
+            meta.SetXattr(here[0], acl.ACCESS, chance.choice(LISTS), 0),
         ]
-        trash.apply(chance.choices(changes, (1, 3, 3, 3, 3))[0])
-        orphans = trash.state.orphans()
-        deleted += [one for one in orphans if one not in directories]
-        trash.do(Reap(orphans))
+        before = {one[0]: one for _, one in rights_below(trash, 1)}
+        trash.apply(chance.choices(changes, (2, 6, 3, 5, 1, 2, 1, 1))[0])
+        expected.update(before[one] for one in trash.state.orphans() if one in before)
+        settle(trash)
         inodes = trash.state.tables.inodes.all()
         directories = [one.number for one in inodes if one.kind is Kind.DIRECTORY]
-        trash.pass_days(step % 60 == 0)
-    found = [file for hour in bins(trash).values() for file in reachable(trash.state, hour)]
-    assert sorted(found) == sorted(deleted)
-    for one in trash.state.tables.trash.bins:
-        trash.do(EmptyBin(one.epoch))
-    while trash.state.has_leftovers() or trash.state.has_orphans():
-        trash.do(Reap(trash.state.orphans()))
-    assert not [*trash.state.tables.kv.scan(keys.BINNED)]
-    assert trash.state.tables.trash.inodes() == 0
+        trash.pass_days(step % 90 == 0)
+    found = Counter(
+        (split(inode)[1], *rights)
+        for hour in hours(trash)
+        for _, (inode, *rights) in rights_below(trash, hour)
+    )
+    assert len(expected) > 10
+    assert found == expected
+    purge_all(trash)
+    left = Counter(
+        key[:1] for key, _ in trash.state.tables.kv.scan(b"") if b"\x90" <= key < b"\x95"
+    )
+    assert left[keys.TRASH_DIRECTORY] == left[keys.TRASH_HOUR] == 1, "the top directory"
+    assert left[keys.TRASH_LINK] == left[keys.TRASH_INODE] == trash.state.tables.trash.inodes() == 0

@@ -188,6 +188,9 @@ def test_numbers_that_members_agree_on_do_not_change():
         "REINTEGRATED_AT_ONCE_MAX": 256,
         "OVERWRITTEN_MAX": 64,
         "MODLOG_KEPT_MS": 86_400_000,
+        "MIGRATED_AT_ONCE": 400,
+        "PROPAGATED_AT_ONCE": 400,
+        "RESTORED_AT_ONCE": 64,
     }
 
 

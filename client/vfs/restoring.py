@@ -1,0 +1,81 @@
+"""rename(2) out of the trash: the servers link the deleted inodes again, and copy nothing.
+
+A directory takes one request for each batch of its entries, so its restoration is not atomic. After
+an error or a crash each file is either restored or still in the trash.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import RemoveDirectory, Rename
+from ...fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ..servers.interface import MetaServers
+from .kernel import Kernel
+from .metadata import Metadata
+
+_COPY_INSTEAD = (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED, Code.WRONG_ROLE)
+"""The answers of servers that cannot restore. After EXDEV mv(1) copies."""
+
+
+class Restoring:
+    """That of one mount."""
+
+    def __init__(self, meta: MetaServers, metadata: Metadata, kernel: Kernel) -> None:
+        self._meta = meta
+        self._metadata = metadata
+        self._kernel = kernel
+
+    async def rename(self, request: Rename) -> None:
+        """Move a name from the trash to a directory."""
+        try:
+            restored = await self._restore(request)
+            if restored.attributes.kind is Kind.DIRECTORY:
+                await self._fill(request.parent, request.name, restored)
+        finally:
+            # The kernel moves its entry, which leads into the trash; after an error it keeps the
+            # new name as absent.
+            if (promised := self._kernel.promised) is not None:
+                promised.doubt([(request.new_parent, request.new_name)])
+
+    async def _restore(self, request: Rename) -> Restored:
+        metadata, parent, name = self._metadata, request.new_parent, request.new_name
+
+        def learn(reply: Restored) -> Restored:
+            metadata.absorb(reply.parent, own=True)
+            metadata.absorb(reply.attributes)
+            metadata.names.put(parent, name, reply.attributes.inode, reply.parent.data_version)
+            if reply.displaced is not None:
+                metadata.lost_name(reply.displaced)
+            return reply
+
+        restore = Restore(request.parent, request.name, parent, name, request.flags)
+        try:
+            return await metadata.ask(parent, restore, learn, [metadata.names.get(parent, name)])
+        except TideError as error:
+            if error.code in _COPY_INSTEAD:
+                raise TideError(Code.CROSS_DEVICE, error.detail) from None
+            raise
+
+    async def _fill(self, parent: int, name: bytes, restored: Restored) -> None:
+        """Restore the entries of a directory and of all below it, then remove the empty ones from
+        the trash."""
+        directories = [(parent, name, restored.source)]
+        for _, _, source in directories:  # the list grows
+            cookie, is_complete = 0, False
+            while not is_complete:
+                reply = await self._metadata.ask(
+                    source, RestoreEntries(source, cookie), self._learn
+                )
+                directories += [(source, *below) for below in reply.subdirectories]
+                cookie, is_complete = reply.cookie, reply.end
+        for above, own_name, _ in reversed(directories):
+            with suppress(TideError):  # it has earlier versions, or is purged
+                await self._meta.call(RemoveDirectory(above, own_name))
+
+    def _learn(self, reply: RestoredEntries) -> RestoredEntries:
+        for attributes in (reply.directory, *reply.restored):
+            self._metadata.absorb(attributes)
+        return reply

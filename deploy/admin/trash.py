@@ -1,0 +1,151 @@
+"""What the trash has at and below a path, read through a mount with the rights of the user."""
+
+import errno
+import os
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from ...fs.codec import decode
+from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
+from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
+from .mount_call import mount_of
+
+_GONE = (errno.ENOENT, errno.ESTALE)
+"""The errors for a directory that was purged or restored meanwhile."""
+
+
+class Item(NamedTuple):
+    """One name in the trash. ``original``: its path before the deletion. ``parent``: the item of
+    its directory."""
+
+    path: Path
+    original: Path
+    entry: IndexEntry
+    parent: "Item | None"
+
+
+class Found(NamedTuple):
+    """The result of a search.
+
+    ``items``: those at and below the path, each directory before its entries, older hours first.
+    ``denied``: directories that the user may not list. ``unindexed``: the same path in hours that
+    cluster version 2 has written.
+    """
+
+    items: list[Item]
+    denied: list[Path]
+    unindexed: list[Path]
+
+
+def resolved(path: Path) -> Path:
+    """The absolute path without symbolic links above its last name. It need not exist."""
+    path = Path(os.path.abspath(path))
+    return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
+
+
+def search(path: Path, progress: Callable[[int], None]) -> Found:
+    """Everything in the trash at and below a resolved path. Failure: it is not in a mount."""
+    found = Found([], [], [])
+    top = _top_above(path)
+    if top is None:
+        return found
+    parts = path.relative_to(top.parent).parts
+    hours = [Item(top / os.fsdecode(one.name), top.parent, one, None) for one in _index(top)]
+    for name in sorted({*os.listdir(top)} - {hour.path.name for hour in hours}):
+        if os.path.lexists(older := top.joinpath(name, *parts)):
+            found.unindexed.append(older)
+    level = hours
+    for name in parts:
+        level = [one for item in level if item.entry.is_directory for one in _named(item, name)]
+    pending = level[::-1]
+    while pending:
+        item = pending.pop()
+        found.items.append(item)
+        progress(len(found.items))
+        try:
+            pending += [*_entries_of(item)][::-1] if item.entry.is_directory else []
+        except PermissionError:
+            found.denied.append(item.path)
+    return found
+
+
+def _top_above(path: Path) -> Path | None:
+    """The top directory of the trash of the volume that contains a path; None: it is empty."""
+    existing = next(one for one in (path, *path.parents) if one.is_dir() and not one.is_symlink())
+    point = Path(mount_of(str(existing))[0])
+    _sync(existing)
+    for directory in (existing, *existing.parents):
+        for name in (TRASH_NAME, TRASH_ALIAS):
+            if _is_trash(top := directory / os.fsdecode(name)):
+                return top
+        if directory == point:
+            break
+    return None
+
+
+def _sync(directory: Path) -> None:
+    """Have the mount send the deletions that are still in its write-back log."""
+    with suppress(PermissionError):
+        descriptor = os.open(directory, os.O_DIRECTORY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _is_trash(directory: Path) -> bool:
+    try:
+        os.getxattr(directory, INDEX_XATTR + b"0", follow_symlinks=False)
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.EACCES, errno.ENOTSUP, *_GONE):
+            raise
+        return False
+    return True
+
+
+def _index(directory: Path) -> Iterator[IndexEntry]:
+    page, cookie = TrashIndex([], end=False), 0
+    while not page.end:
+        try:
+            page = decode(TrashIndex, os.getxattr(directory, INDEX_XATTR + b"%d" % cookie))
+        except OSError as error:
+            if error.errno not in _GONE:
+                raise
+            return
+        yield from page.entries
+        cookie = page.entries[-1].cookie if page.entries else cookie
+
+
+def _entries_of(directory: Item) -> Iterator[Item]:
+    return (_item(directory, entry) for entry in _index(directory.path))
+
+
+def _item(directory: Item, entry: IndexEntry) -> Item:
+    path, original = directory.path, directory.original
+    return Item(
+        path / os.fsdecode(entry.name), original / os.fsdecode(entry.original), entry, directory
+    )
+
+
+def _named(directory: Item, name: str) -> list[Item]:
+    """All versions of a name in a directory, the oldest first."""
+    original = os.fsencode(name)
+    try:
+        return [_item(directory, one) for one in _index(directory.path) if one.original == original]
+    except PermissionError:
+        return [*_directories_named(directory, name)]
+
+
+def _directories_named(directory: Item, name: str) -> Iterator[Item]:
+    """The same in a directory that may be searched and not listed, such as /home with mode 711."""
+    names = []
+    for number in count(1):
+        if not os.path.isdir(directory.path / f"{name}.~{number}~"):
+            break
+        names.append(f"{name}.~{number}~")
+    for one in [*names, name] if os.path.isdir(directory.path / name) else names:
+        entry = IndexEntry(os.fsencode(one), os.fsencode(name), 0, True, False, False, 0)
+        yield _item(directory, entry)

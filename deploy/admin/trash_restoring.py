@@ -1,0 +1,200 @@
+"""Moves a deleted tree back from the trash, with rename(2) on the mount.
+
+One ``rm -r`` may be spread over several hours of the trash, and over several versions of a
+directory whose permissions changed meanwhile. The servers do not know which process deleted a name,
+so the tree is taken to be the last *series* of deletions: those without a long pause between them.
+"""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+
+from ...fs import linux
+from .trash import Item
+
+PAUSE_MAX_S = 30
+"""Longer than a failover, during which an ``rm -r`` stands still."""
+
+
+def select(items: Sequence[Item], path: Path, *, everything: bool) -> list[Item]:
+    """The deleted names to restore at and below ``path``, each directory before its entries.
+    ``everything``: the latest version of each name, whenever it was deleted."""
+    deleted = [
+        one
+        for one in items
+        if one.entry.is_deleted and (one.original == path or not one.entry.is_replaced)
+    ]
+    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    while deleted and deleted[-1].entry.is_directory and _is_directory(deleted[-1].original):
+        deleted.pop()  # it was restored, or created again
+    series = deleted if everything else _last_series(deleted)
+    latest = {one.original: one for one in series}
+    superseded = {one.path for one in series if latest[one.original] is not one}
+    chosen = [
+        one
+        for one in latest.values()
+        if not any(
+            above.path in superseded or not latest.get(above.original, above).entry.is_directory
+            for above in _above(one)
+        )
+    ]
+    return sorted(chosen, key=lambda one: one.original)
+
+
+def _last_series(deleted: list[Item]) -> list[Item]:
+    times = [one.entry.deleted_ns for one in deleted]
+    pauses = [
+        at
+        for at, (one, next_) in enumerate(pairwise(times), 1)
+        if next_ - one > PAUSE_MAX_S * 10**9
+    ]
+    return deleted[pauses[-1] :] if pauses else deleted
+
+
+def _above(item: Item) -> Iterator[Item]:
+    """The directories above an item, from its parent up to its hour."""
+    while item.parent is not None:
+        item = item.parent
+        yield item
+
+
+def _is_directory(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
+
+
+class TreeRestoring:
+    """Restores selected items. ``restored``: how many are back. ``conflicts``: paths that exist,
+    and whose items stay in the trash."""
+
+    def __init__(
+        self,
+        items: Sequence[Item],
+        chosen: Sequence[Item],
+        path: Path,
+        target: Path,
+        progress: Callable[[int], None],
+    ) -> None:
+        """``items``: all at and below ``path``, which is restored as ``target``."""
+        self.restored = 0
+        self.conflicts: list[Path] = []
+        self._chosen = chosen
+        self._path = path
+        self._target = target
+        self._progress = progress
+        self._pending = {one.path for one in chosen}
+        self._entries: dict[Path, list[Item]] = {}
+        for one in items:
+            self._entries.setdefault(one.path.parent, []).append(one)
+        used = {above.path: above for one in chosen for above in _above(one)}
+        used |= {one.path: one for one in chosen if one.entry.is_directory}
+        order = {one.path: at for at, one in enumerate(items)}
+        self._sources = sorted(used.values(), key=lambda one: order.get(one.path, -1))
+        self._created: set[Path] = set()
+        self._moved: set[Path] = set()
+        """Directories that a rename has filled, and whose times are right."""
+
+    def run(self) -> None:
+        """OSError: the items that are not restored yet stay in the trash."""
+        earliest = {one.original: one for one in reversed(self._sources)}
+        times = {
+            self._target_of(one): one.path.stat() for one in earliest.values() if self._is_in(one)
+        }
+        for item in self._chosen:
+            if item.path in self._pending and self._make_parents(item):
+                self._restore(item)
+            self._progress(self.restored)
+        for directory in self._created - self._moved:
+            if (status := times.get(directory)) is not None:
+                with suppress(PermissionError):  # only the owner may
+                    os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
+        for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
+            if self._is_in(source):
+                with suppress(OSError):  # it has other entries, or a rename has removed it
+                    source.path.rmdir()
+
+    def _is_in(self, item: Item) -> bool:
+        return item.original.is_relative_to(self._path)
+
+    def _target_of(self, item: Item) -> Path:
+        if not self._is_in(item):
+            return item.original
+        return self._target / item.original.relative_to(self._path)
+
+    def _make_parents(self, item: Item) -> bool:
+        """Create the missing directories above an item; False if another name is in the way."""
+        missing = []
+        for above in _above(item):
+            target = self._target_of(above)
+            is_needed = self._is_in(above) or self._target == self._path
+            if not is_needed or target in self._created or _is_directory(target):
+                break
+            missing.append(above)
+        return all(self._make_directory(above) for above in reversed(missing))
+
+    def _make_directory(self, item: Item) -> bool:
+        target = self._target_of(item)
+        try:
+            target.mkdir(mode=0o700)
+        except FileExistsError:
+            if target not in self.conflicts:
+                self.conflicts.append(target)
+            return False
+        status = item.path.stat()
+        for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
+            with suppress(PermissionError):  # as with cp -p, the directory stays the user's
+                os.chown(target, uid, gid)
+        shutil.copystat(item.path, target)
+        self._created.add(target)
+        self._moved.discard(target.parent)
+        return True
+
+    def _restore(self, item: Item) -> None:
+        target = self._target_of(item)
+        if not item.entry.is_directory:
+            self._move_file(item, target)
+        elif _is_directory(target) or self._move_tree(item, target) or self._make_directory(item):
+            self.restored += 1
+
+    def _move_file(self, item: Item, target: Path) -> None:
+        try:
+            linux.rename_noreplace(item.path, target)
+        except FileExistsError:
+            self.conflicts.append(target)
+            return
+        except OSError as error:
+            if error.errno != errno.EXDEV:  # another volume, or a directory with its own mode
+                raise
+            shutil.move(item.path, target)
+        self._moved.discard(target.parent)
+        self.restored += 1
+
+    def _move_tree(self, item: Item, target: Path) -> bool:
+        """Restore a directory with one rename, if that moves only selected items."""
+        below = [item]
+        for one in below:  # the list grows
+            below += [
+                entry
+                for entry in self._entries.get(one.path, ())
+                if entry.entry.is_deleted
+                and not entry.entry.is_replaced
+                and entry.entry.name == entry.entry.original
+            ]
+        if os.path.lexists(target) or not all(one.path in self._pending for one in below):
+            return False
+        try:
+            linux.rename_noreplace(item.path, target)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EACCES):
+                raise
+            return False
+        directories = {self._target_of(one) for one in below if one.entry.is_directory}
+        self._created |= directories
+        self._moved |= directories
+        self._moved.discard(target.parent)
+        self._pending -= {one.path for one in below}
+        self.restored += len(below) - 1
+        return True

@@ -1,0 +1,192 @@
+"""``tidefs trash``: list, restore and purge deleted files."""
+
+import json
+import os
+import stat
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import click
+
+from ...fs.process.quantities import format_size
+from ..admin.trash import Found, Item, resolved, search
+from ..admin.trash_restoring import PAUSE_MAX_S, TreeRestoring, select
+from ..console import count, on_one_line, say, table
+from ..exits import Exit, Failure
+
+CONFLICTS_SHOWN = 10
+
+_path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
+
+
+@click.group()
+def trash() -> None:
+    """List, restore and purge deleted files.
+
+    PATH is the place in a mount where the files were; it need not exist. The commands work with the
+    permissions of the user, and stay within the volume of PATH.
+    """
+
+
+@trash.command("list")
+@_path
+@click.option("--json", "as_json", is_flag=True, help="Print the list as JSON.")
+def list_(path: Path, as_json: bool) -> None:
+    """List what was deleted or replaced at and below PATH, the oldest first."""
+    with _os_errors("the trash cannot be read"):
+        found = _search(resolved(path))
+        deleted = sorted(_deleted(found), key=lambda one: one.entry.deleted_ns)
+        statuses = [(item, status) for item in deleted if (status := _status(item)) is not None]
+    if as_json:
+        click.echo(json.dumps({"deleted": [_row(*one) for one in statuses]}, indent=2))
+    elif statuses:
+        heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
+        click.echo("\n".join(table([heading, *(_cells(*one) for one in statuses)])))
+    else:
+        say(f"the trash has nothing from {path}")
+
+
+@trash.command()
+@_path
+@click.option(
+    "--to",
+    "target",
+    metavar="TARGET",
+    type=click.Path(path_type=Path, readable=False),
+    help="Restore PATH under this name.",
+)
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Restore the latest version of every deleted name. Default: only the last series of"
+    f" deletions, which a pause of {PAUSE_MAX_S} s separates from earlier ones.",
+)
+def restore(path: Path, target: Path | None, everything: bool) -> None:
+    """Restore the file or the tree at PATH as it was before its deletion. No data is copied.
+
+    Existing files are never replaced. If the command is interrupted, repeat it.
+    """
+    with _os_errors("the trash cannot be read"):
+        path = resolved(path)
+        target = path if target is None else resolved(target)
+        found = _search(path)
+        chosen = select(found.items, path, everything=everything)
+    if not chosen:
+        raise Failure(
+            Exit.WRONG, f"the trash has nothing to restore at {path}: see `tidefs trash list`"
+        )
+    with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
+        work = TreeRestoring(found.items, chosen, path, target, _progress("restored"))
+        work.run()
+    click.echo(f"restored {count(work.restored, 'name')} at {target}")
+    if others := len(_deleted(found)) - len(chosen):
+        click.echo(
+            f"{count(others, 'earlier deletion stays', 'earlier deletions stay')} in the trash:"
+            f" see `tidefs trash list {path}`"
+        )
+    if work.conflicts:
+        shown = [on_one_line(str(one)) for one in work.conflicts[:CONFLICTS_SHOWN]]
+        raise Failure(
+            Exit.WRONG,
+            f"{count(len(work.conflicts), 'name exists', 'names exist')}, and the deleted versions"
+            f" stay in the trash: {', '.join(shown)}{', ...' * (len(work.conflicts) > len(shown))};"
+            " rename the existing ones and repeat the command, or restore with --to",
+        )
+    if found.denied:
+        raise Failure(Exit.PARTLY, "some directories were not read: repeat the command as root")
+
+
+@trash.command()
+@_path
+def empty(path: Path) -> None:
+    """Purge everything that was deleted at and below PATH. This cannot be undone."""
+    with _os_errors("the trash cannot be read"):
+        found = _search(resolved(path))
+    purged, kept, progress = 0, 0, _progress("purged")
+    for item in reversed(found.items):
+        try:
+            (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
+        except OSError:
+            kept += item.entry.is_deleted and os.path.lexists(item.path)
+        else:
+            purged += item.entry.is_deleted
+        progress(purged)
+    click.echo(f"purged {count(purged, 'name')} from the trash")
+    if kept or found.denied:
+        raise Failure(
+            Exit.PARTLY,
+            f"{count(kept + len(found.denied), 'name stays', 'names stay')} in the trash: repeat"
+            " the command as the owner or as root, on a mount that may write",
+        )
+
+
+def _search(path: Path) -> Found:
+    """Search the trash, and name the parts that the search leaves out."""
+    found = search(path, _progress("found"))
+    for directory in found.denied:
+        say(f"{on_one_line(str(directory))}: permission denied")
+    for older in found.unindexed:
+        say(f"{on_one_line(str(older))} is from release 0.2, and is left out: use ls, mv and rm")
+    return found
+
+
+def _deleted(found: Found) -> list[Item]:
+    return [item for item in found.items if item.entry.is_deleted]
+
+
+def _status(item: Item) -> os.stat_result | None:
+    """None if the item was purged meanwhile, or its directory may not be searched."""
+    with suppress(FileNotFoundError, PermissionError):
+        return item.path.lstat()
+    return None
+
+
+def _row(item: Item, status: os.stat_result) -> dict[str, object]:
+    is_directory = stat.S_ISDIR(status.st_mode)
+    return {
+        "path": _text(item.original),
+        "in_trash": _text(item.path),
+        "deleted_ns": status.st_ctime_ns,
+        "directory": is_directory,
+        "replaced": item.entry.is_replaced,
+        "bytes": 0 if is_directory else status.st_size,
+    }
+
+
+def _cells(item: Item, status: os.stat_result) -> list[str]:
+    is_directory = stat.S_ISDIR(status.st_mode)
+    return [
+        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(status.st_ctime)),
+        "-" if is_directory else format_size(status.st_size),
+        on_one_line(_text(item.original)) + "/" * is_directory,
+        on_one_line(_text(item.path)),
+    ]
+
+
+def _text(path: Path) -> str:
+    return os.fsencode(path).decode(errors="backslashreplace")
+
+
+def _progress(verb: str) -> Callable[[int], None]:
+    """A function that prints a count once a second."""
+    next_s = time.monotonic() + 1
+
+    def show(names: int) -> None:
+        nonlocal next_s
+        if time.monotonic() >= next_s:
+            next_s = time.monotonic() + 1
+            say(f"{verb} {count(names, 'name')} ...")
+
+    return show
+
+
+@contextmanager
+def _os_errors(consequence: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        name = on_one_line(str(error.filename2 or error.filename or ""))
+        raise Failure(Exit.WRONG, f"{name}: {error.strerror}; {consequence}") from None

@@ -1,0 +1,85 @@
+"""Restoring from the trash, and its index (method numbers 0x073.)."""
+
+from ..attributes import Attributes
+from .base import Message, method
+from .meta import Change
+
+INDEX_XATTR = b"user.tidefs.trash."
+"""This prefix and a cookie in decimal name an extended attribute of each directory in the trash.
+Its value is the packed ``TrashIndex`` of the entries behind the cookie. The kernel lets only those
+users read it who may list the directory (xattr(7))."""
+
+
+class IndexEntry(Message):
+    """One name in a directory of the trash.
+
+    ``original``: the name that was deleted; it differs from ``name`` for an earlier version.
+    ``deleted_ns``: the cluster's time of the deletion, which only orders and spaces deletions.
+    ``is_deleted``: False for a directory that only leads to deleted names. ``is_replaced``: a
+    rename has given the name to another inode.
+    """
+
+    name: bytes
+    original: bytes
+    cookie: int
+    is_directory: bool
+    is_deleted: bool
+    is_replaced: bool
+    deleted_ns: int
+
+
+class TrashIndex(Message):
+    """Some entries, in the order of their cookies."""
+
+    entries: list[IndexEntry]
+    end: bool
+
+
+class Restored(Message):
+    """The restored inode and its directory. ``source``: the number that the inode has in the trash.
+    ``displaced``: the inode that had the name."""
+
+    attributes: Attributes
+    parent: Attributes
+    source: int
+    displaced: Attributes | None = None
+
+
+@method(0x0730)
+class Restore(Change[Restored]):
+    """rename(2) of a name in the trash to a directory of the same volume. No data is copied.
+
+    A directory is created empty: ``RestoreEntries`` fills it. ``flags``: only NOREPLACE.
+    CROSS_DEVICE if the name can only be copied, OVER_QUOTA.
+    """
+
+    parent: int
+    name: bytes
+    new_parent: int
+    new_name: bytes
+    flags: int
+
+
+class RestoredEntries(Message):
+    """``directory``: the one that is being filled. ``restored``: the inodes that have got a name
+    in it. ``subdirectories``: name and number in the trash of those that are to be filled in turn.
+    Continue behind ``cookie`` until the ``end``."""
+
+    directory: Attributes
+    restored: list[Attributes]
+    subdirectories: list[tuple[bytes, int]]
+    cookie: int
+    end: bool
+
+
+@method(0x0731)
+class RestoreEntries(Change[RestoredEntries]):
+    """Move the next entries behind ``cookie`` from a directory in the trash to the directory that
+    its restoration has created. Earlier versions stay in the trash, as do names that exist by now.
+
+    It completes a ``Restore`` whose permissions were checked, and needs none of its own. INVALID if
+    the directory is not being restored.
+    """
+
+    inode: int
+    cookie: int

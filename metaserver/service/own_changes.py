@@ -1,0 +1,20 @@
+"""Changes that the leader makes by itself, to inodes that clients may have cached."""
+
+from typing import Any
+
+from ...fs.messages.meta import Change
+from ..replication.driver import Driver
+from ..sessions.coherence import Coherence
+from ..sessions.counted_marks import NO_SESSION
+
+
+async def perform_own(driver: Driver, coherence: Coherence, change: Change[Any]) -> None:
+    """Recall the leases that a change affects, then apply it. TideError: it was refused."""
+    pending = coherence.begin(NO_SESSION, change)
+    try:
+        await coherence.wait_free(pending)
+        driver.state.precheck(change)  # members of earlier releases may not know it
+        coherence.proposed(pending)  # at once: no other task runs before ``perform``
+        await driver.perform(change)
+    finally:
+        coherence.end(pending)

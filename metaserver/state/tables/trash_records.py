@@ -1,0 +1,132 @@
+"""The records of the trash from cluster version 3 on, and their keys.
+
+| key                                   | value                                              |
+|---------------------------------------|----------------------------------------------------|
+| 0x90 directory                        | TrashDirectory                                     |
+| 0x91 hour, directory, ``n``, name     | TrashEntry                                         |
+| 0x91 hour, directory, ``c``, cookie   | the name, raw                                      |
+| 0x91 hour, directory, ``v``, stem     | the number of the last earlier version of a name   |
+| 0x91 hour, directory, ``x``, name     | an extended attribute of the directory, raw        |
+| 0x92 inode, directory, cookie         | nothing: the inode has this name in the trash      |
+| 0x93 volume, hour                     | Hour; volume 0: it is purged, and to be swept      |
+| 0x93 volume, 0                        | the number of the volume's top directory           |
+| 0x94 inode                            | Deleted                                            |
+
+An hour has the number of its directory. The top directory of a volume is in hour 0.
+"""
+
+from typing import NamedTuple
+
+import msgspec
+
+from .. import keys
+
+NAME, COOKIE, VERSION, XATTR = b"n", b"c", b"v", b"x"
+TAG_AT = 17
+PURGED = 0
+"""In place of the volume of an hour."""
+TOP = 0
+"""In place of an hour."""
+
+
+class Permissions(NamedTuple):
+    """All that decides who may use an inode. ``acl``: empty if it has none."""
+
+    mode: int
+    uid: int
+    gid: int
+    acl: bytes
+
+
+class TrashDirectory(msgspec.Struct):
+    """A directory as it was when names below it were deleted. ``source`` is its inode."""
+
+    number: int
+    hour: int
+    parent: int
+    volume: int
+    source: int
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    atime_ns: int = 0
+    mtime_ns: int = 0
+    ctime_ns: int = 0
+    caching: str = ""
+    has_xattrs: bool = False
+    source_change: int = 0
+    """The ``change`` of the source if only deletions have changed it since the times were taken."""
+    entries: int = 0
+    subdirectories: int = 0
+    next_cookie: int = 3
+    version: int = 1
+    deleted_ns: int = 0
+    """The cluster's time when the source was removed; 0: it only leads to deleted names."""
+    restored_as: int = 0
+    """The inode that its entries are being restored to; 0: none."""
+
+
+class TrashEntry(NamedTuple):
+    """A name. ``target``: an inode, or the number of a TrashDirectory."""
+
+    target: int
+    is_directory: bool
+    cookie: int
+    deleted_ns: int = 0
+    """The cluster's time. A directory has it in its own record."""
+    is_replaced: bool = False
+    original: bytes = b""
+    """Of an earlier version: the name that was deleted."""
+
+
+class Hour(NamedTuple):
+    """The deletions of one hour in one volume. ``last_ns``: the cluster's time of the last one."""
+
+    volume: int
+    number: int
+    last_ns: int
+
+
+class Deleted(msgspec.Struct):
+    """An inode other than a directory that has names in the trash.
+
+    Permissions and data version are those at the deletion of the first name.
+    """
+
+    permissions: Permissions
+    data_version: int
+    names: int = 0
+    wall_ns: int = 0
+    """The time of day of the last deletion."""
+    log_index: int = 0
+    """The entry that changed this record last."""
+
+
+def directory_key(number: int) -> bytes:
+    """The key of a TrashDirectory."""
+    return keys.numbered(keys.TRASH_DIRECTORY, number)
+
+
+def key_in(directory: TrashDirectory, tag: bytes, rest: bytes = b"") -> bytes:
+    """The key of a record that belongs to a directory, or the prefix of all with this tag."""
+    return keys.paired(keys.TRASH_ENTRY, directory.hour, directory.number) + tag + rest
+
+
+def cookie_key(directory: TrashDirectory, cookie: int) -> bytes:
+    """The key of the name with this cookie."""
+    return key_in(directory, COOKIE, cookie.to_bytes(8, "big"))
+
+
+def link_key(inode: int, directory: int, cookie: int) -> bytes:
+    """The key of the reference from an inode to one of its names."""
+    return keys.tripled(keys.TRASH_LINK, inode, directory, cookie)
+
+
+def hour_key(volume: int, hour: int) -> bytes:
+    """The key of an Hour."""
+    return keys.paired(keys.TRASH_HOUR, volume, hour)
+
+
+def deleted_key(inode: int) -> bytes:
+    """The key of a Deleted."""
+    return keys.numbered(keys.TRASH_INODE, inode)

@@ -1,0 +1,348 @@
+"""The names in the trash: for each volume a tree of hours, and in each hour the deleted paths.
+
+A deletion records its whole path, with the name and the permissions that each directory on it has
+at that moment. These records never follow a later rename or chmod. If a directory has other
+permissions at the next deletion, it gets a second record. So the kernel's ordinary checks along a
+path in the trash allow exactly what they allowed at the moment of the deletion.
+
+The latest deletion has the plain name. An earlier entry with the same name becomes ``NAME.~1~``,
+the next one ``NAME.~2~``, like the numbered backups of cp(1).
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from ....fs.acl import ACCESS
+from ....fs.attributes import Kind
+from ....fs.codec import pack, unpack
+from ....fs.replicated_limits import NAME_MAX_BYTES
+from .. import keys
+from ..effects import Context, Orphaned
+from ..hour_names import hour_name
+from ..kv import KeyValue
+from ..records import Totals
+from . import trash_records as records
+from .back_references import BackReferences
+from .inode import Inode
+from .inodes import Inodes
+from .trash_records import Deleted, Hour, Permissions, TrashDirectory, TrashEntry
+from .xattrs import Xattrs
+
+_STEM_MAX_BYTES = NAME_MAX_BYTES - len(b".~%d~" % keys.NUMBER_MAX)
+
+
+class TrashTree:
+    """The trees of all volumes."""
+
+    def __init__(
+        self,
+        kv: KeyValue,
+        totals: Totals,
+        inodes: Inodes,
+        back_references: BackReferences,
+        xattrs: Xattrs,
+    ) -> None:
+        self._kv = kv
+        self._totals = totals
+        self._inodes = inodes
+        self._back_references = back_references
+        self._xattrs = xattrs
+
+    # --- reading
+
+    def top(self, volume: int) -> TrashDirectory | None:
+        """The directory with the hours of a volume; None: nothing was ever deleted there."""
+        packed = self._kv.get(records.hour_key(volume, records.TOP))
+        return None if packed is None else self._stored(unpack(packed))
+
+    def directory(self, number: int) -> TrashDirectory | None:
+        """A directory in an hour that is not purged."""
+        found = self._stored(number)
+        if found is None or found.hour == records.TOP:
+            return None
+        return None if self._kv.get(records.hour_key(found.volume, found.hour)) is None else found
+
+    def find(self, directory: TrashDirectory, name: bytes) -> TrashEntry | None:
+        """The entry with a name."""
+        if len(name) > NAME_MAX_BYTES:
+            return None
+        packed = self._kv.get(records.key_in(directory, records.NAME, name))
+        return None if packed is None else TrashEntry(*unpack(packed))
+
+    def listing(self, directory: TrashDirectory, cookie: int) -> Iterator[tuple[bytes, TrashEntry]]:
+        """The entries behind ``cookie``, by cookie."""
+        prefix = records.key_in(directory, records.COOKIE)
+        for _, name in self._kv.scan(prefix, records.cookie_key(directory, cookie)):
+            if (entry := self.find(directory, name)) is not None:
+                yield name, entry
+
+    def xattrs(self, directory: TrashDirectory) -> dict[bytes, bytes]:
+        """The extended attributes of a directory."""
+        prefix = records.key_in(directory, records.XATTR)
+        found = self._kv.scan(prefix) if directory.has_xattrs else ()
+        return {key[len(prefix) :]: value for key, value in found}
+
+    def permissions(self, directory: TrashDirectory) -> Permissions:
+        """Those that a directory had."""
+        key = records.key_in(directory, records.XATTR, ACCESS)
+        acl = self._kv.get(key) if directory.has_xattrs else None
+        return Permissions(directory.mode, directory.uid, directory.gid, acl or b"")
+
+    def deleted(self, inode: int) -> Deleted | None:
+        """The record of an inode; None: it has no name in the trash."""
+        packed = self._kv.get(records.deleted_key(inode))
+        if packed is None:
+            return None
+        permissions, *others = unpack(packed)
+        return Deleted(Permissions(*permissions), *others)
+
+    def has_name(self, inode: int) -> bool:
+        """Whether an inode has a name in the trash."""
+        return self._kv.get(records.deleted_key(inode)) is not None
+
+    def is_unchanged(self, inode: Inode, deleted: Deleted) -> bool:
+        """Whether an inode has the data and the permissions that it had at its deletion. Another
+        hard link or an open file may have changed them."""
+        now = self._permissions_of(inode), inode.data_version
+        return now == (deleted.permissions, deleted.data_version)
+
+    def directories_of(self, inode: int) -> Iterator[int]:
+        """The directory of each name that an inode has in the trash."""
+        for key, _ in self._kv.scan(keys.numbered(keys.TRASH_LINK, inode)):
+            yield int.from_bytes(key[9:17], "big")
+
+    def volumes(self) -> Iterator[int]:
+        """The volumes that have a top directory."""
+        volume = records.PURGED
+        while True:
+            found = self._kv.scan(keys.TRASH_HOUR, records.hour_key(volume, keys.NUMBER_MAX))
+            volume = next((keys.first_number(key) for key, _ in found), 0)
+            if not volume:
+                return
+            yield volume
+
+    def hours(self, volume: int) -> Iterator[Hour]:
+        """The hours of a volume, the oldest first."""
+        prefix = keys.numbered(keys.TRASH_HOUR, volume)
+        for _, packed in self._kv.scan(prefix, records.hour_key(volume, records.TOP)):
+            yield Hour(*unpack(packed))
+
+    def _stored(self, number: int) -> TrashDirectory | None:
+        packed = self._kv.get(records.directory_key(number))
+        return None if packed is None else TrashDirectory(*unpack(packed))
+
+    def _permissions_of(self, inode: Inode) -> Permissions:
+        acl = self._xattrs.of_name(inode, ACCESS)
+        return Permissions(inode.mode, inode.uid, inode.gid, acl or b"")
+
+    # --- deletions
+
+    def add(
+        self, directory: Inode, name: bytes, inode: Inode, context: Context, *, is_replaced: bool
+    ) -> None:
+        """Record a name that is about to be removed from a directory."""
+        path = self._path_to(directory, context)
+        if path is None:
+            return
+        here = self.top(directory.volume) or self._new_top(directory.volume)
+        for step, source in path:
+            here = self._directory_for(here, step, source, context)
+        self._save_times(here, directory)
+        here.source_change = directory.change + 1
+        if inode.kind is Kind.DIRECTORY:
+            removed = self._directory_for(here, name, inode, context)
+            self._save_times(removed, inode)
+            removed.deleted_ns, removed.ctime_ns = context.cluster_ns, context.wall_ns
+            self.put(removed)
+        else:
+            entry = TrashEntry(inode.number, False, 0, context.cluster_ns, is_replaced)
+            self._link(inode, here, self._enter(here, name, entry), context)
+        self.put(here)
+        self._note_deletion(here, context)
+
+    def _path_to(self, directory: Inode, context: Context) -> list[tuple[bytes, Inode]] | None:
+        """Name and inode of each directory from the root of the volume on, which has the name of
+        the hour. None: the state is damaged, and the directory cannot be reached."""
+        path: dict[int, tuple[bytes, Inode]] = {}
+        while directory.number != directory.volume:
+            link = next(self._back_references.of(directory.number), None)
+            parent = None if link is None else self._inodes.get(link.directory)
+            if link is None or parent is None or directory.number in path:
+                return None
+            path[directory.number] = link.name, directory
+            directory = parent
+        return [(hour_name(context.wall_ns), directory), *reversed(path.values())]
+
+    def _new_top(self, volume: int) -> TrashDirectory:
+        top = TrashDirectory(self._next_number(), records.TOP, 0, volume, volume)
+        self._kv.put(records.hour_key(volume, records.TOP), pack(top.number))
+        return top
+
+    def _directory_for(
+        self, parent: TrashDirectory, name: bytes, source: Inode, context: Context
+    ) -> TrashDirectory:
+        """The record of a directory with its present permissions; a new one if there is none."""
+        entry = self.find(parent, name)
+        found = self._stored(entry.target) if entry is not None and entry.is_directory else None
+        if (
+            found is not None
+            and found.source == source.number
+            and self.permissions(found) == self._permissions_of(source)
+        ):
+            return found
+        number = self._next_number()
+        new = TrashDirectory(
+            number, parent.hour or number, parent.number, source.volume, source.number
+        )
+        new.ctime_ns = context.wall_ns
+        new.mode, new.uid, new.gid = source.mode, source.uid, source.gid
+        self._save_times(new, source)
+        self.put(new)
+        self._enter(parent, name, TrashEntry(number, True, 0))
+        self.put(parent)
+        return new
+
+    def _next_number(self) -> int:
+        self._totals.trash_directory += 1
+        return self._totals.trash_directory
+
+    def _save_times(self, directory: TrashDirectory, source: Inode) -> None:
+        """Keep the times and extended attributes from before a series of deletions."""
+        if directory.source_change == source.change:
+            return
+        directory.source_change, directory.caching = source.change, source.caching
+        directory.atime_ns, directory.mtime_ns = source.atime_ns, source.mtime_ns
+        old = self.xattrs(directory)
+        new = dict(self._xattrs.of(source.number)) if source.xattrs else {}
+        for name in old.keys() - new.keys():
+            self._kv.delete(records.key_in(directory, records.XATTR, name))
+        for name, value in new.items() - old.items():
+            self._kv.put(records.key_in(directory, records.XATTR, name), value)
+        directory.has_xattrs = bool(new)
+
+    def put(self, directory: TrashDirectory) -> None:
+        """Write a directory that has changed."""
+        directory.version += 1
+        self._kv.put(records.directory_key(directory.number), pack(directory))
+
+    def _enter(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> int:
+        """Add an entry; returns its cookie. The caller puts the directory."""
+        earlier = self.find(directory, name)
+        if earlier is not None:
+            original = earlier.original or name
+            renamed = self._version_name(directory, original)
+            self._put_entry(directory, renamed, earlier._replace(original=original))
+        cookie = directory.next_cookie
+        directory.next_cookie += 1
+        directory.entries += 1
+        directory.subdirectories += entry.is_directory
+        self._put_entry(directory, name, entry._replace(cookie=cookie))
+        return cookie
+
+    def _version_name(self, directory: TrashDirectory, name: bytes) -> bytes:
+        stem = name[:_STEM_MAX_BYTES]
+        key = records.key_in(directory, records.VERSION, stem)
+        packed = self._kv.get(key)
+        number = 1 if packed is None else unpack(packed) + 1
+        while self.find(directory, numbered := b"%s.~%d~" % (stem, number)) is not None:
+            number += 1
+        self._kv.put(key, pack(number))
+        return numbered
+
+    def _put_entry(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> None:
+        self._kv.put(records.key_in(directory, records.NAME, name), pack(entry))
+        self._kv.put(records.cookie_key(directory, entry.cookie), name)
+
+    def _link(self, inode: Inode, directory: TrashDirectory, cookie: int, context: Context) -> None:
+        deleted = self.deleted(inode.number)
+        deleted = deleted or Deleted(self._permissions_of(inode), inode.data_version)
+        deleted.names += 1
+        deleted.wall_ns, deleted.log_index = context.wall_ns, context.log_index
+        self._kv.put(records.deleted_key(inode.number), pack(deleted))
+        self._kv.put(records.link_key(inode.number, directory.number, cookie), b"")
+
+    def _note_deletion(self, directory: TrashDirectory, context: Context) -> None:
+        hour = Hour(directory.volume, directory.hour, context.cluster_ns)
+        self._kv.put(records.hour_key(hour.volume, hour.number), pack(hour))
+
+    # --- removal from the trash
+
+    def remove(
+        self, directory: TrashDirectory, name: bytes, entry: TrashEntry, context: Context
+    ) -> None:
+        """Remove a file, or an empty directory; an hour is purged, whatever it contains. The
+        caller puts the directory."""
+        self._kv.delete(records.key_in(directory, records.NAME, name))
+        self._kv.delete(records.cookie_key(directory, entry.cookie))
+        directory.entries -= 1
+        directory.subdirectories -= entry.is_directory
+        if directory.hour == records.TOP:
+            self._kv.delete(records.hour_key(directory.volume, entry.target))
+            self._kv.put(records.hour_key(records.PURGED, entry.target), b"")
+        else:
+            self._release(directory.number, entry, context)
+
+    def purge(self, volume: int, hour: int, context: Context) -> None:
+        """Remove an hour, if it exists; ``sweep`` deletes its records."""
+        top = self.top(volume)
+        entries = () if top is None else self.listing(top, 0)
+        found = next((one for one in entries if one[1].target == hour), None)
+        if top is not None and found is not None:
+            self.remove(top, *found, context)
+            self.put(top)
+
+    def purge_volume(self, volume: int) -> None:
+        """Remove all hours of a volume, and its top directory."""
+        top = self.top(volume)
+        if top is None:
+            return
+        for hour in [*self.hours(volume)]:
+            self._kv.delete(records.hour_key(volume, hour.number))
+            self._kv.put(records.hour_key(records.PURGED, hour.number), b"")
+        for key, _ in [*self._kv.scan(records.key_in(top, b""))]:
+            self._kv.delete(key)
+        self._kv.delete(records.directory_key(top.number))
+        self._kv.delete(records.hour_key(volume, records.TOP))
+
+    @property
+    def has_purged(self) -> bool:
+        """Whether there is anything to sweep."""
+        return self._purged_hour() is not None
+
+    def _purged_hour(self) -> int | None:
+        found = self._kv.scan(keys.numbered(keys.TRASH_HOUR, records.PURGED))
+        return next((keys.last_number(key) for key, _ in found), None)
+
+    def sweep(self, most: int, context: Context) -> None:
+        """Delete up to ``most`` records of purged hours."""
+        while most > 0 and (hour := self._purged_hour()) is not None:
+            found = list(islice(self._kv.scan(keys.numbered(keys.TRASH_ENTRY, hour)), most))
+            for key, packed in found:
+                self._kv.delete(key)
+                if key[records.TAG_AT : records.TAG_AT + 1] == records.NAME:
+                    directory = keys.last_number(key[: records.TAG_AT])
+                    self._release(directory, TrashEntry(*unpack(packed)), context)
+            most -= len(found)
+            if most > 0:
+                self._kv.delete(records.directory_key(hour))
+                self._kv.delete(records.hour_key(records.PURGED, hour))
+                most -= 1
+
+    def _release(self, directory: int, entry: TrashEntry, context: Context) -> None:
+        """With its last name a file becomes an orphan again. It counts for the trash until it is
+        deleted."""
+        number = entry.target
+        if entry.is_directory:
+            self._kv.delete(records.directory_key(number))
+            return
+        self._kv.delete(records.link_key(number, directory, entry.cookie))
+        deleted = self.deleted(number)
+        if deleted is not None and deleted.names > 1:
+            deleted.names, deleted.log_index = deleted.names - 1, context.log_index
+            self._kv.put(records.deleted_key(number), pack(deleted))
+            return
+        self._kv.delete(records.deleted_key(number))
+        inode = self._inodes.get(number) if self._inodes.is_trashed(number) else None
+        if inode is not None:
+            self._inodes.begin_unnamed(inode, linkable=False)
+            context.effects.append(Orphaned(number))

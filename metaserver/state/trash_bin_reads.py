@@ -1,0 +1,125 @@
+"""Reads of the bins that cluster version 2 has written. Pure.
+
+A bin does not know the permissions of each moment, so only the owner of the volume's root may
+enter it.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from ...fs.attributes import Attributes, Kind
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.limits import READDIR_ENTRIES_MAX
+from ...fs.messages import meta
+from ...fs.messages.base import Message, Request
+from ...fs.snapshot_inodes import split
+from .hour_names import hour_name
+from .keys import NUMBER_MAX
+from .machine import State
+from .operations.trash import bin_with
+from .tables.catalog import Tables
+from .tables.dentries import FIRST_COOKIE, printable
+from .tables.inode import Inode
+from .tables.trash_bins import Bin, shown_in_bin
+from .trash_view import of_top
+
+
+def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
+    """The answer to a read of the inode with this number."""
+    at, inode = split(number)
+    where = bin_with(state.tables, at)
+    found = inode_there(state, where, inode)
+    attributes = shown_in_bin(found.attributes(), where)
+    if isinstance(request, meta.Lookup):
+        return _lookup(state, where, found, request), b""
+    if isinstance(request, meta.ReadDirectory):
+        return _list(state, where, found, request), b""
+    if isinstance(request, meta.GetXattr | meta.ListXattrs):
+        return _xattrs(state, where, inode, request), b""
+    return read_bytes(state, request, inode, attributes)
+
+
+def read_bytes(
+    state: State, request: Request[Any], inode: int, attributes: Attributes
+) -> tuple[Message, Buffer]:
+    """The answer to a read of the attributes or the content of an inode in the trash."""
+    if isinstance(request, meta.GetAttributes):
+        return meta.Node(attributes), b""
+    if attributes.kind is Kind.DIRECTORY:
+        raise TideError(Code.IS_A_DIRECTORY, f"inode {attributes.inode}")
+    if isinstance(request, meta.ReadLink):
+        return meta.Target(state.read_link(inode)), b""
+    if isinstance(request, meta.GetExtents):
+        extents = state.extents(inode, request.offset)
+        return msgspec.structs.replace(extents, attributes=attributes), b""
+    _, inline = state.content(inode)
+    return meta.Content(attributes, inline is not None), inline or b""
+
+
+def _xattrs(
+    state: State, where: Bin, inode: int, request: meta.GetXattr | meta.ListXattrs
+) -> Message:
+    values = {} if inode == where.volume else state.tables.trash.bins.xattrs(where, inode)
+    if isinstance(request, meta.ListXattrs):
+        return meta.Names(sorted(values))
+    if request.name not in values:
+        raise TideError(Code.NO_ATTRIBUTE, f"inode {inode}")
+    return meta.Value(values[request.name])
+
+
+def inode_there(state: State, where: Bin, number: int) -> Inode:
+    """An inode in a bin. STALE_HANDLE: it is not there."""
+    found = state.tables.trash.bins.inode(where, number)
+    if found is None:
+        raise TideError(Code.STALE_HANDLE, f"inode {number} is not in the trash")
+    return found
+
+
+def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) -> meta.Entry:
+    here = shown_in_bin(directory.attributes(), where)
+    if request.name == b".":
+        return meta.Entry(here, here)
+    if request.name == b"..":
+        if directory.number == where.volume:
+            return meta.Entry(of_top(state.tables, where.volume), here)
+        above = inode_there(state, where, directory.parent)
+        return meta.Entry(shown_in_bin(above.attributes(), where), here)
+    found = state.tables.trash.bins.find(where, directory.number, request.name)
+    if found is None:
+        raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
+    return meta.Entry(shown_in_bin(found.attributes(), where), here)
+
+
+def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirectory) -> meta.Listing:
+    if directory.kind is not Kind.DIRECTORY:
+        raise TideError(Code.NOT_A_DIRECTORY, f"inode {directory.number}")
+    if not 0 <= request.cookie <= NUMBER_MAX:
+        raise TideError(Code.INVALID, f"cookie {request.cookie}")
+    most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
+    found = islice(
+        state.tables.trash.bins.listing(where, directory.number, request.cookie), most + 1
+    )
+    entries = [
+        meta.DirectoryEntry(listed.name, listed.cookie, shown_in_bin(inode.attributes(), where))
+        for listed, inode in found
+    ]
+    here = shown_in_bin(directory.attributes(), where)
+    return meta.Listing(here, entries[:most], end=len(entries) <= most)
+
+
+def entries_of_bins(tables: Tables, volume: int, cookie: int) -> Iterator[meta.DirectoryEntry]:
+    """The bins of a volume behind a cookie. A bin yields its name to an hour of the tree."""
+    top = tables.trash.tree.top(volume)
+    for one in tables.trash.bins.living:
+        is_wanted = one.volume == volume and FIRST_COOKIE + one.epoch > cookie
+        if is_wanted and (root := tables.trash.bins.inode(one, volume)) is not None:
+            name = hour_name(one.begun_ns)
+            if top is not None and tables.trash.tree.find(top, name) is not None:
+                name += b".~0~"
+            yield meta.DirectoryEntry(
+                name, FIRST_COOKIE + one.epoch, shown_in_bin(root.attributes(), one)
+            )

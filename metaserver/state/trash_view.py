@@ -1,0 +1,110 @@
+"""Inodes in the trash as clients see them: numbers, attributes, extended attributes. Pure."""
+
+from msgspec.structs import replace
+
+from ...fs.acl import ACCESS
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.snapshot_inodes import TRASH, TRASH_DIRECTORIES, TRASH_FILES, inode_in, split
+from .tables.catalog import Tables
+from .tables.trash_records import TOP, TrashDirectory, TrashEntry
+
+OWNER_ONLY = 0o700
+
+
+def is_in_tree(tables: Tables, number: int) -> bool:
+    """Whether a number in the trash is one of the tree, and not of a top directory or a bin."""
+    view = split(number)[0]
+    return view >= TRASH_FILES and tables.trash.bins.numbered(view) is None
+
+
+def directory_at(tables: Tables, number: int) -> TrashDirectory:
+    """The directory with a number that a client has. NOT_A_DIRECTORY, STALE_HANDLE."""
+    view, own = split(number)
+    if view == TRASH_FILES:
+        raise TideError(Code.NOT_A_DIRECTORY, f"inode {number}")
+    tree = tables.trash.tree
+    found = tree.top(own) if view == TRASH else tree.directory(own)
+    if found is None:
+        raise _gone()
+    return found
+
+
+def number_of(entry: TrashEntry) -> int:
+    """The number by which clients know the target of an entry."""
+    return inode_in(TRASH_DIRECTORIES if entry.is_directory else TRASH_FILES, entry.target)
+
+
+def attributes_at(tables: Tables, number: int) -> Attributes:
+    """The attributes of a file or a directory of the tree. STALE_HANDLE."""
+    view, own = split(number)
+    if view == TRASH_FILES:
+        return _of_file(tables, own)
+    return of_directory(tables, directory_at(tables, number))
+
+
+def of_directory(tables: Tables, directory: TrashDirectory) -> Attributes:
+    """Its ctime is the time of its deletion."""
+    if directory.hour == TOP:
+        return of_top(tables, directory.volume)
+    return Attributes(
+        inode_in(TRASH_DIRECTORIES, directory.number),
+        Kind.DIRECTORY,
+        *(directory.mode, 2 + directory.subdirectories, directory.uid, directory.gid),
+        *(0, directory.entries, 0),
+        *(directory.atime_ns, directory.mtime_ns, directory.ctime_ns),
+        *(directory.version, directory.version, directory.has_xattrs),
+    )
+
+
+def of_top(tables: Tables, volume: int) -> Attributes:
+    """``.trash`` has the permissions of the volume's root. Hours come and go without a change of
+    that inode, so its version is the index of the log."""
+    top = tables.trash.tree.top(volume)
+    count = sum(one.volume == volume for one in tables.trash.bins.living)
+    count += 0 if top is None else top.entries
+    return replace(
+        tables.inodes.directory(volume).attributes(),
+        inode=inode_in(TRASH, volume),
+        links=2 + count,
+        size=count,
+        change=tables.totals.applied_index,
+        data_version=tables.totals.applied_index,
+        caching="",
+    )
+
+
+def _of_file(tables: Tables, number: int) -> Attributes:
+    """Its ctime is the time of its deletion. A file that has changed since then, through another
+    name or while it was open, is shown to its owner only."""
+    tree = tables.trash.tree
+    inode, deleted = tables.inodes.get(number), tree.deleted(number)
+    if inode is None or deleted is None:
+        raise _gone()
+    is_unchanged = inode.kind is Kind.SYMLINK or tree.is_unchanged(inode, deleted)
+    return replace(
+        inode.attributes(),
+        inode=inode_in(TRASH_FILES, number),
+        mode=inode.mode if is_unchanged else inode.mode & OWNER_ONLY,
+        links=deleted.names,
+        ctime_ns=deleted.wall_ns,
+        change=inode.change + deleted.log_index,
+    )
+
+
+def xattrs_at(tables: Tables, number: int) -> dict[bytes, bytes]:
+    """The extended attributes of a file, a directory of the tree, or a top directory."""
+    view, own = split(number)
+    if view == TRASH_DIRECTORIES:
+        return tables.trash.tree.xattrs(directory_at(tables, number))
+    if view == TRASH:
+        acl = tables.xattrs.of_name(tables.inodes.directory(own), ACCESS)
+        return {} if acl is None else {ACCESS: acl}
+    xattrs = dict(tables.xattrs.of(own))
+    if _of_file(tables, own).mode != tables.inodes.require(own).mode:
+        xattrs.pop(ACCESS, None)
+    return xattrs
+
+
+def _gone() -> TideError:
+    return TideError(Code.STALE_HANDLE, "this part of the trash was purged or restored")
