@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import gc
 import json
 import logging
 import os
@@ -320,6 +321,12 @@ def _mounts_are_watched(request, tmp_path_factory):
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_set_timer(item, settings):
     item.config.stash[WATCH].begins(item.nodeid, settings.timeout)
+
+
+def pytest_collection_finish():
+    """Each full garbage collection would traverse thousands of collected tests."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item):

@@ -1,20 +1,28 @@
 """Which tests ``make test`` runs, and which only ``make test-full``.
 
-The tier follows from what a test uses, so a new test that starts a cluster of its own does not
-lengthen ``make test`` unless it is marked ``smoke``.
+A test that needs server processes is in the second tier unless it is marked ``smoke``, so new tests
+of that kind do not lengthen ``make test``. The markers ``slow`` and ``full`` take precedence.
 """
 
-OWN_CLUSTER = "stage"
-"""The fixture behind each cluster that one test starts for itself."""
+import pytest
+from tidefs.tests.depth import deep
+
+SERVER_PROCESSES = "_clean_machine"
+"""The fixture behind every cluster of processes."""
 
 
 def is_full_only(item):
     """Whether ``make test`` leaves a test out."""
-    if item.get_closest_marker("smoke"):
-        return False
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    return (
-        item.get_closest_marker("slow") is not None
-        or OWN_CLUSTER in item.fixturenames
-        or any(isinstance(value, str) and value == "pyfuse3" for value in parameters)
-    )
+    if item.get_closest_marker("slow") or item.get_closest_marker("full"):
+        return True
+    return SERVER_PROCESSES in item.fixturenames and not item.get_closest_marker("smoke")
+
+
+def full(value):
+    """A parameter that only ``make test-full`` runs."""
+    return pytest.param(value, marks=pytest.mark.full)
+
+
+def seeds(count, *, quick):
+    """So many seeds, of which ``make test`` runs the first ``quick``."""
+    return [seed if seed < deep(quick) else full(seed) for seed in range(deep(count))]

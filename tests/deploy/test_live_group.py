@@ -273,6 +273,7 @@ class Load:
 
 
 @pytest.mark.mount
+@pytest.mark.smoke
 def test_under_load_no_application_notices(group, leader, tidefs_command, wait_until):
     load = Load(group.mount())
     with load.running():

@@ -19,6 +19,7 @@ both_drivers = pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
 
 
 @both_drivers
+@pytest.mark.smoke
 def test_a_folder_is_mounted_and_is_all_there_the_next_time(driver, embedded, tidefs_command):
     point = embedded.mount("mnt", "-o", f"driver={driver}")
     assert os.path.ismount(point)
@@ -202,6 +203,7 @@ def test_a_killed_client_is_replaced_by_the_next_mount(driver, embedded):
     assert (point / "closed").read_text() == "x"
 
 
+@pytest.mark.smoke
 def test_everything_killed_at_once_is_mounted_again(embedded):
     point = embedded.mount()
     with (point / "synced").open("w") as file:
@@ -218,6 +220,7 @@ def test_everything_killed_at_once_is_mounted_again(embedded):
     assert (point / "synced").read_text() == "x" * 100_000
 
 
+@pytest.mark.smoke
 def test_one_server_of_three_killed(make_cluster, wait_until):
     cluster = make_cluster(chunkservers=3, replicas=3)
     point = cluster.mount()
@@ -244,6 +247,7 @@ def test_umount_after_a_killed_client_ends_the_cluster(embedded):
 
 
 @pytest.mark.parametrize("options", [[], ["-o", "driver=pyfuse3"]], ids=["default", "requested"])
+@pytest.mark.smoke
 def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
     point = stage / "mnt"
     point.mkdir()

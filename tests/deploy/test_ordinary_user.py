@@ -8,6 +8,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 
 pytestmark = [
+    pytest.mark.full,
     pytest.mark.mount,
     pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root"),
 ]

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.options import DriverName
+from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import PYFUSE3_CANNOT, Mount, mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
@@ -26,7 +27,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "needs(*features): what pyfuse3 cannot serve")
 
 
-@pytest.fixture(params=list(DriverName), ids=str)
+@pytest.fixture(params=[DriverName.KERNEL, tiers.full(DriverName.PYFUSE3)], ids=str)
 def driver_name(request: pytest.FixtureRequest) -> DriverName:
     name: DriverName = request.param
     marker = request.node.get_closest_marker("needs")

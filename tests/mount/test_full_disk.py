@@ -21,6 +21,7 @@ def small_disk(stage):
     subprocess.run(["umount", "-l", folder], check=True)
 
 
+@pytest.mark.smoke
 def test_a_full_disk_refuses_writes_and_recovers(small_disk, stage, tidefs_command, wait_until):
     point = stage / "mnt"
     point.mkdir()

@@ -91,6 +91,7 @@ def test_its_user_works_and_its_root_is_nobody_special(cluster, projects, mode):
             forbidden()
 
 
+@pytest.mark.smoke
 def test_work_without_servers_is_checked_when_it_arrives(cluster, projects):
     point = let_in(cluster, "coda", "--user", USER.pw_name)
     cluster.call("hoard", "add", "--recursive", point)

@@ -24,7 +24,7 @@ from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.standing import Standing
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.smoke, needs_fuse]
 
 LOCKER = Path(__file__).with_name("locker.py")
 ANSWER_TIMEOUT_S = 60.0
@@ -430,7 +430,6 @@ def client_pid(cluster: Any, point: Path) -> int:
     return int(pid)
 
 
-@pytest.mark.slow
 def test_a_dead_client_keeps_its_locks_until_its_session_expires(
     make_cluster: Callable[..., Any], new_locker: Callable[[Path], Locker]
 ) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from tidefs.client.options import DriverName
 from tidefs.fs import linux
+from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs, needs_fuse
 from tidefs.tests.mount.posix import (
@@ -31,13 +32,13 @@ from tidefs.tests.mount.posix import (
     write,
 )
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.smoke, needs_fuse]
 
 ANNE, BERT = 1001, 1002
 TEAM = 3000
 
 
-@pytest.fixture(scope="module", params=["strict", "nfs"])
+@pytest.fixture(scope="module", params=["strict", tiers.full("nfs")])
 def mounts(request, tmp_path_factory, _clean_machine):
     """One cluster, mounted twice by each driver on demand: in the mode under test, and in a mode
     that never shows stale data. Paths are relative: other users cannot search the parent."""

@@ -83,6 +83,7 @@ def test_a_write_of_another_mode_is_seen_too(make_cluster):
         assert (cached / "file").read_bytes() == b"FROM the cached one"
 
 
+@pytest.mark.smoke
 def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
     cluster = make_cluster(chunkservers=3, replicas=3)
     point = cluster.mount()

@@ -82,6 +82,7 @@ def described(path):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.smoke
 def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
     expected = extract(release, stage)["files"]
     cluster = LiveCluster(stage / "cluster")
@@ -111,6 +112,7 @@ def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
     assert found.read_bytes() == b"new" * 10_000
 
 
+@pytest.mark.smoke
 def test_snapshots_trash_and_offline_changes_of_release_0_2_survive(stage):
     """The stored trash expires after 60 days, so the test runs on the day of the archive."""
     expected = extract("0.2", stage)

@@ -55,6 +55,7 @@ def grow(folder):
     os.utime(folder / "sub", ns=(1, 2))
 
 
+@pytest.mark.smoke
 def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
     cluster = make_cluster(chunkservers=3, replicas=2)
     here, there = cluster.mount("here"), cluster.mount("there", "--mode", "nfs")

@@ -13,7 +13,7 @@ import pytest
 import trio
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.modlog import reintegrate
-from tidefs.tests.depth import deep
+from tidefs.tests import tiers
 
 from .cluster import Server
 from .mutations import ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED
@@ -56,7 +56,7 @@ def has_all(found: list[int], synced: list[int]) -> bool:
 
 
 @pytest.mark.parametrize("grows", [False, True])
-@pytest.mark.parametrize("seed", range(deep(8)))
+@pytest.mark.parametrize("seed", tiers.seeds(8, quick=4))
 def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
     """Pages are overwritten; and, as in a new write-ahead log, some are added."""
     monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)  # these disks are small

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 from tidefs.client.modlog import reintegrate
-from tidefs.tests.depth import deep
+from tidefs.tests import tiers
 
 from .stage import Stage, play
 from .test_databases import PAGE_BYTES, PAGES, PATH, page, pages
@@ -97,7 +97,7 @@ def test_a_replica_that_fails_gets_the_pages_later(fault: str, which: int) -> No
     play(scene, chunkservers=COPIES, replicas=COPIES)
 
 
-@pytest.mark.parametrize("seed", range(deep(16)))
+@pytest.mark.parametrize("seed", tiers.seeds(16, quick=4))
 def test_another_mount_takes_the_same_number(seed: int) -> None:
     """In mode ``nfs`` it writes without asking anybody. Each replica may see either write first."""
     chance = random.Random(f"{seed} same number")

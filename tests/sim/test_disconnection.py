@@ -62,6 +62,7 @@ def test_an_update_is_there_once():
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_all_updates_are_there_once_after_work_without_servers():
     done = run("--mode", "coda", "--seeds", "3", "--first", "3", "--twice-every", "3")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]

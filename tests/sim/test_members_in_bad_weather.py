@@ -9,7 +9,7 @@ from tidefs.fs.messages.meta import MakeDirectory, SetXattr
 from tidefs.fs.ports import Ports
 from tidefs.metaserver.replication.peers import snapshot_sender
 from tidefs.metaserver.state.entries import FormatCluster
-from tidefs.tests.depth import deep
+from tidefs.tests import tiers
 from tidefs.tests.metaserver.members import place, until
 from tidefs.tests.metaserver.real_members import CLUSTER, Member
 from tidefs.tests.sim import determinism
@@ -178,12 +178,13 @@ def small_pieces(monkeypatch):
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_PIECE_BYTES", 512)
 
 
-@pytest.mark.parametrize("seed", range(deep(2)))
+@pytest.mark.parametrize("seed", tiers.seeds(2, quick=1))
 @pytest.mark.parametrize("story", STORIES)
 def test_all_agree_in_the_end(seed, story):
     simulated(seed, story)
 
 
+@pytest.mark.slow
 def test_a_run_repeats_itself():
     for story in STORIES:
         assert simulated(7, story) == simulated(7, story)

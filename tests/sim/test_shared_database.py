@@ -13,7 +13,7 @@ import pytest
 import trio
 from tidefs.client.modlog import reintegrate
 from tidefs.fs.errors import TideError
-from tidefs.tests.depth import deep
+from tidefs.tests import tiers
 
 from .stage import Stage, play
 from .test_databases import (
@@ -108,7 +108,7 @@ def scene_of(seed: int) -> Callable[[Stage], Awaitable[None]]:
     return scene
 
 
-@pytest.mark.parametrize("seed", range(deep(8)))
+@pytest.mark.parametrize("seed", tiers.seeds(8, quick=2))
 def test_no_call_hangs_and_no_synced_page_is_lost(seed: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)
     copies = 2 + seed % 2

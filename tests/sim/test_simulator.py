@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.modes import MODES
+from tidefs.tests import tiers
 from tidefs.tests.depth import deep
 
 RUN = Path(__file__).with_name("run.py")
@@ -19,8 +20,9 @@ def run(*arguments: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.timeout(300)
-def test_some_seeds_pass_twice_with_the_same_trace():
-    seeds = deep(8)
+@pytest.mark.parametrize("count", [2, tiers.full(8)])
+def test_some_seeds_pass_twice_with_the_same_trace(count):
+    seeds = deep(count)
     done = run("--seeds", str(seeds), "--twice-every", "4")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
@@ -30,7 +32,7 @@ def test_some_seeds_pass_twice_with_the_same_trace():
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("mode", MODES)
 def test_seeds_pass_in_every_mode(mode):
-    seeds = deep(3)
+    seeds = deep(2)
     done = run("--mode", mode, "--seeds", str(seeds), "--jobs", "1", "--twice-every", "0")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout

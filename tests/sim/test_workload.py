@@ -19,7 +19,7 @@ from tidefs.fs import linux
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import TABLE, TideError
 from tidefs.fs.messages.meta import DirectoryEntry
-from tidefs.tests.depth import deep
+from tidefs.tests import tiers
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.conditions import Conditions, ViolationError
 from tidefs.tests.sim.taste import Taste
@@ -241,7 +241,7 @@ def worker(seed: int) -> Worker:
     return made
 
 
-@pytest.mark.parametrize("seed", range(deep(4)))
+@pytest.mark.parametrize("seed", tiers.seeds(4, quick=1))
 def test_the_model_agrees_with_the_kernels_own_file_system(vfs, seed):
     async def main() -> None:
         one = worker(seed)

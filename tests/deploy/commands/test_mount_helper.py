@@ -61,6 +61,7 @@ def cluster(made):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_a_line_of_fstab(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(
@@ -79,6 +80,7 @@ def test_a_line_of_fstab(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["tidefs", "fuse.tidefs"])
 def test_mount_by_addresses(kind, cluster):
     words = ["mount", "-v", "-t", kind, cluster.address, cluster.point, "-o"]
@@ -93,6 +95,7 @@ def test_mount_by_addresses(kind, cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_a_user_whom_fstab_lets_mount(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(f"{cluster.address} {point} tidefs defaults,user,noauto 0 0")
@@ -108,6 +111,7 @@ def test_a_user_whom_fstab_lets_mount(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_what_a_crashed_client_left_is_replaced(cluster):
     machine, point = cluster.machine, cluster.point
     cluster.mount(cluster.folder, point)
@@ -121,6 +125,7 @@ def test_what_a_crashed_client_left_is_replaced(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_mounting_while_it_is_unmounted(cluster):
     """An umount(8) that takes its time has not done anything yet when mount(8) looks."""
     machine, point = cluster.machine, cluster.point
@@ -133,6 +138,7 @@ def test_mounting_while_it_is_unmounted(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_unmounting_what_is_also_mounted_elsewhere(cluster):
     machine, point = cluster.machine, cluster.point
     other = machine.folder / "other"
@@ -149,6 +155,7 @@ def test_unmounting_what_is_also_mounted_elsewhere(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_words_for_the_kernel(cluster):
     words = "nosymfollow,context=system_u:object_r:tmp_t:s0"
     cluster.mount(cluster.folder, cluster.point, "-o", words)
@@ -157,6 +164,7 @@ def test_words_for_the_kernel(cluster):
 
 @as_root
 @pytest.mark.mount
+@pytest.mark.full
 def test_the_exit_codes_of_mount(cluster):
     machine, point, address = cluster.machine, cluster.point, cluster.address
 
