@@ -9,6 +9,7 @@ import pytest
 import trio
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
+from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.metaserver.live import until
 from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
 from tidefs.tests.released.source import FIRST_RELEASE, unpack
@@ -94,7 +95,9 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
         group.kill(upgraded)
         group.old.discard(upgraded)
         await group.start(upgraded)
-    await until(lambda: any(group.says(one, "the cluster is at version 2") for one in SERVERS))
+    await until(
+        lambda: any(group.says(one, f"the cluster is at version {NEWEST}") for one in SERVERS)
+    )
     await work("after")
 
     group.kill(1)
