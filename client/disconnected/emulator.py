@@ -54,6 +54,7 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.trash import Restore
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from ...metaserver.state.effects import Context
@@ -202,6 +203,8 @@ class Emulator:
     # --- changing
 
     def _change(self, request: Change[Any], *, is_unclear: bool) -> Message:
+        if isinstance(request, Restore):
+            raise TideError(Code.CROSS_DEVICE, "the offline log has no restorations: mv(1) copies")
         self.log.check_room(request)
         self._storage.reserve(accepted=isinstance(request, Unlink | RemoveDirectory))
         is_cut = isinstance(request, SetAttributes) and request.size is not None

@@ -32,6 +32,8 @@ from ...fs.messages.meta import (
     Target,
 )
 from ...fs.messages.promises import Contents, Nodes
+from ...fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ...fs.snapshot_inodes import is_in_snapshot
 from ...metaserver.state.tables.dentries import Dentry
 from .tree import Named, Tree
 
@@ -67,12 +69,14 @@ class Replies:
             Contents: self._many,
             Removed: self._removed,
             RenameDone: self._renamed,
+            Restored: self._restored,
+            RestoredEntries: self._restored_entries,
         }
 
     def learn(self, request: Request[Any], reply: Message) -> None:
         """The servers have answered a request."""
         rule = self._rules.get(type(reply))
-        if rule is not None:
+        if rule is not None and not _is_about_view(request, reply):
             rule(request, reply)
 
     def refused(self, request: Request[Any], error: TideError) -> None:
@@ -90,7 +94,7 @@ class Replies:
 
     def _many(self, request: Any, reply: Nodes | Contents) -> None:
         for attributes in reply.attributes:
-            if self._tree.node(attributes):
+            if not is_in_snapshot(attributes.inode) and self._tree.node(attributes):
                 self._tree.check_name(attributes.inode)
 
     def _node(self, request: Any, reply: Node) -> None:
@@ -146,6 +150,19 @@ class Replies:
         if displaced is not None:  # it has lost its name to the other one
             self._one(request, Node(displaced))
 
+    def _restored(self, request: Restore, reply: Restored) -> None:
+        self._entry(
+            Lookup(request.new_parent, request.new_name), Entry(reply.attributes, reply.parent)
+        )
+        if reply.displaced is not None:
+            self._one(request, Node(reply.displaced))
+
+    def _restored_entries(self, request: RestoreEntries, reply: RestoredEntries) -> None:
+        """A directory with another version is listed again."""
+        self._one(request, Node(reply.directory))
+        for attributes in reply.restored:
+            self._tree.node(attributes, only_known=True)
+
     def _names_are(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
         self._tree.names_are(*directories)
         for directory, names in directories:
@@ -188,6 +205,15 @@ class Replies:
         self._parts[inode] = part
         if len(self._parts) > LISTED_AT_ONCE:
             self._parts.popitem(last=False)
+
+
+def _is_about_view(request: Request[Any], reply: Message) -> bool:
+    """Whether a reply is about a snapshot or the trash. The tree has neither: its tables refuse
+    their numbers, and their names are in no listing."""
+    found = reply.directory if isinstance(reply, Listing) else getattr(reply, "attributes", None)
+    if isinstance(found, Attributes) and is_in_snapshot(found.inode):
+        return True
+    return isinstance(request, Lookup) and is_in_snapshot(request.parent)
 
 
 def _named(attributes: Attributes) -> Named:

@@ -76,7 +76,7 @@ def _top_above(path: Path) -> Path | None:
     """The top directory of the trash of the volume that contains a path; None: it is empty."""
     existing = next(one for one in (path, *path.parents) if one.is_dir() and not one.is_symlink())
     point = Path(mount_of(str(existing))[0])
-    _sync(existing)
+    sync_directory(existing)
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
             if _is_trash(top := directory / os.fsdecode(name)):
@@ -86,8 +86,8 @@ def _top_above(path: Path) -> Path | None:
     return None
 
 
-def _sync(directory: Path) -> None:
-    """Have the mount send the deletions that are still in its write-back log."""
+def sync_directory(directory: Path) -> None:
+    """Have the mount send the changes that are still in its write-back log."""
     with suppress(PermissionError):
         descriptor = os.open(directory, os.O_DIRECTORY)
         try:

@@ -8,13 +8,15 @@ so the tree is taken to be the last *series* of deletions: those without a long 
 import errno
 import os
 import shutil
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
 from ...fs import linux
-from .trash import Item
+from .restoring import UNFINISHED
+from .trash import Item, sync_directory
 
 PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` stands still."""
@@ -66,9 +68,18 @@ def _is_directory(path: Path) -> bool:
     return path.is_dir() and not path.is_symlink()
 
 
+def _copy_attributes(source: Path, target: Path) -> None:
+    status = source.lstat()
+    for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
+        with suppress(PermissionError):  # as with cp -p, the copy stays the user's
+            os.chown(target, uid, gid, follow_symlinks=False)
+    shutil.copystat(source, target, follow_symlinks=False)
+
+
 class TreeRestoring:
     """Restores selected items. ``restored``: how many are back. ``conflicts``: paths that exist,
-    and whose items stay in the trash."""
+    and whose items stay in the trash. ``copies``: the files that could only be copied, by their
+    inode in the trash."""
 
     def __init__(
         self,
@@ -81,6 +92,7 @@ class TreeRestoring:
         """``items``: all at and below ``path``, which is restored as ``target``."""
         self.restored = 0
         self.conflicts: list[Path] = []
+        self.copies: dict[int, Path] = {}
         self._chosen = chosen
         self._path = path
         self._target = target
@@ -143,11 +155,7 @@ class TreeRestoring:
             if target not in self.conflicts:
                 self.conflicts.append(target)
             return False
-        status = item.path.stat()
-        for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
-            with suppress(PermissionError):  # as with cp -p, the directory stays the user's
-                os.chown(target, uid, gid)
-        shutil.copystat(item.path, target)
+        _copy_attributes(item.path, target)
         self._created.add(target)
         self._moved.discard(target.parent)
         return True
@@ -166,11 +174,36 @@ class TreeRestoring:
             self.conflicts.append(target)
             return
         except OSError as error:
-            if error.errno != errno.EXDEV:  # another volume, or a directory with its own mode
+            if error.errno != errno.EXDEV:
                 raise
-            shutil.move(item.path, target)
+            self._copy_file(item.path, target)
         self._moved.discard(target.parent)
         self.restored += 1
+
+    def _copy_file(self, source: Path, target: Path) -> None:
+        """As mv(1) does after EXDEV. The copy gets its name when it is complete."""
+        status = source.lstat()
+        copy = target.with_name(f"{UNFINISHED}{os.getpid()}")
+        try:
+            if status.st_ino in self.copies:
+                os.link(self.copies[status.st_ino], copy, follow_symlinks=False)
+            elif stat.S_ISREG(status.st_mode):
+                copy.touch(mode=0o600, exist_ok=False)
+                with source.open("rb") as old, copy.open("wb") as new:
+                    shutil.copyfileobj(old, new)
+                    new.flush()
+                    os.fsync(new.fileno())
+            elif stat.S_ISLNK(status.st_mode):
+                copy.symlink_to(os.readlink(source))
+            else:
+                os.mknod(copy, status.st_mode, status.st_rdev)
+            _copy_attributes(source, copy)
+            linux.rename_noreplace(copy, target)
+        finally:
+            copy.unlink(missing_ok=True)
+        self.copies[status.st_ino] = target
+        sync_directory(target.parent)  # the trash has the only durable data until then
+        source.unlink()
 
     def _move_tree(self, item: Item, target: Path) -> bool:
         """Restore a directory with one rename, if that moves only selected items."""

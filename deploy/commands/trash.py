@@ -82,6 +82,11 @@ def restore(path: Path, target: Path | None, everything: bool) -> None:
         work = TreeRestoring(found.items, chosen, path, target, _progress("restored"))
         work.run()
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
+    if work.copies:
+        click.echo(
+            f"{count(len(work.copies), 'file was', 'files were')} copied: the target is in another"
+            " volume or mode, or the mount is weakly connected"
+        )
     if others := len(_deleted(found)) - len(chosen):
         click.echo(
             f"{count(others, 'earlier deletion stays', 'earlier deletions stay')} in the trash:"
@@ -189,4 +194,4 @@ def _os_errors(consequence: str) -> Iterator[None]:
         yield
     except OSError as error:
         name = on_one_line(str(error.filename2 or error.filename or ""))
-        raise Failure(Exit.WRONG, f"{name}: {error.strerror}; {consequence}") from None
+        raise Failure(Exit.WRONG, f"{name}: {error.strerror or error}; {consequence}") from None

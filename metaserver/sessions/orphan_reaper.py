@@ -17,7 +17,7 @@ from ..state.machine import State
 from .open_files import OpenFiles
 from .promises import Promises
 
-REAPED_AT_ONCE = 1_000
+REAPED_AT_ONCE = 400
 LOOK_MS = 1_000
 """How often to look for such leftovers."""
 RETRY_MS = 1_000

@@ -26,6 +26,7 @@ from ....fs.messages.modlog import (
     Reintegrated,
 )
 from ....fs.replicated_limits import LOG_INODES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
@@ -108,6 +109,8 @@ def _carry_out(
         except TideError as error:
             refused.append(Refused(at, int(error.code), error.detail))
             continue
+        if not isinstance(request, Unlink | RemoveDirectory) or is_in_trash(request.parent):
+            tables.trash.tree.forget_paths()
         reply = perform(context._replace(time_ns=made.time_ns, inode=number))
         for attributes in _attributes_in(reply):
             versions[attributes.inode] = (

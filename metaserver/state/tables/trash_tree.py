@@ -47,6 +47,10 @@ class TrashTree:
         self._inodes = inodes
         self._back_references = back_references
         self._xattrs = xattrs
+        self._recorded: dict[int, int] = {}
+        """The records of the directories whose paths the entry ``_recorded_in`` has walked. So a
+        batch of deletions walks each path once."""
+        self._recorded_in = 0
 
     # --- reading
 
@@ -141,12 +145,9 @@ class TrashTree:
         self, directory: Inode, name: bytes, inode: Inode, context: Context, *, is_replaced: bool
     ) -> None:
         """Record a name that is about to be removed from a directory."""
-        path = self._path_to(directory, context)
-        if path is None:
+        here = self._record_of(directory, context)
+        if here is None:
             return
-        here = self.top(directory.volume) or self._new_top(directory.volume)
-        for step, source in path:
-            here = self._directory_for(here, step, source, context)
         self._save_times(here, directory)
         here.source_change = directory.change + 1
         if inode.kind is Kind.DIRECTORY:
@@ -160,18 +161,35 @@ class TrashTree:
         self.put(here)
         self._note_deletion(here, context)
 
-    def _path_to(self, directory: Inode, context: Context) -> list[tuple[bytes, Inode]] | None:
-        """Name and inode of each directory from the root of the volume on, which has the name of
-        the hour. None: the state is damaged, and the directory cannot be reached."""
+    def forget_paths(self) -> None:
+        """A change within the present entry may move a directory, or change its permissions."""
+        self._recorded.clear()
+
+    def _record_of(self, directory: Inode, context: Context) -> TrashDirectory | None:
+        """The record of a directory in this hour, with all above it. None: the state is damaged,
+        and the directory cannot be reached."""
+        if self._recorded_in != context.log_index:
+            self._recorded_in = context.log_index
+            self.forget_paths()
         path: dict[int, tuple[bytes, Inode]] = {}
-        while directory.number != directory.volume:
+        while (here := self._known(directory)) is None and directory.number != directory.volume:
             link = next(self._back_references.of(directory.number), None)
             parent = None if link is None else self._inodes.get(link.directory)
             if link is None or parent is None or directory.number in path:
                 return None
             path[directory.number] = link.name, directory
             directory = parent
-        return [(hour_name(context.wall_ns), directory), *reversed(path.values())]
+        if here is None:
+            path[directory.number] = hour_name(context.wall_ns), directory
+            here = self.top(directory.volume) or self._new_top(directory.volume)
+        for name, source in reversed(path.values()):
+            here = self._directory_for(here, name, source, context)
+            self._recorded[source.number] = here.number
+        return here
+
+    def _known(self, directory: Inode) -> TrashDirectory | None:
+        number = self._recorded.get(directory.number)
+        return None if number is None else self._stored(number)
 
     def _new_top(self, volume: int) -> TrashDirectory:
         top = TrashDirectory(self._next_number(), records.TOP, 0, volume, volume)

@@ -4,6 +4,7 @@ import random
 from collections import Counter
 
 import pytest
+from msgspec.structs import astuple
 from tidefs.fs import acl
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import decode
@@ -372,3 +373,20 @@ def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(tras
     )
     assert left[keys.TRASH_DIRECTORY] == left[keys.TRASH_HOUR] == 1, "the top directory"
     assert left[keys.TRASH_LINK] == left[keys.TRASH_INODE] == trash.state.tables.trash.inodes() == 0
+
+
+def test_a_change_of_permissions_within_a_batch_counts_from_then_on(trash):
+    outer = trash.directory(b"outer")
+    inner = trash.directory(b"inner", outer)
+    trash.file(b"public", inner), trash.file(b"private", inner)
+    session = trash.session()
+    log = trash.apply(BeginLog(0), session=session, sequence=1).log
+    changes = [
+        meta.Unlink(inner, b"public"),
+        meta.SetAttributes(outer, mode=0o700),
+        meta.Unlink(inner, b"private"),
+    ]
+    made = [Made(one.METHOD, [*astuple(one)], 0) for one in changes]
+    trash.apply(Reintegrate(log, 1, made), session=session, sequence=2)
+    readers = {name: rights[2] for (_, name), rights in rights_below(trash, *hours(trash))}
+    assert readers == {b"public": (1, 2, 3), b"private": (1,)}
