@@ -45,7 +45,7 @@ class Migration:
     async def _migrate(self) -> None:
         while self._is_in_progress and not self._missing_bytes():
             await self._driver.perform(Migrate())
-            if not self._is_in_progress:
+            if self._state.totals.migrated_index:
                 log.info("the migration to cluster version %d is complete", BACK_REFERENCES)
 
     async def _propagate(self) -> None:

@@ -110,6 +110,9 @@ def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
     wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
     (found,) = mount.glob(".trash/*/日本/new")
     assert found.read_bytes() == b"new" * 10_000
+    cluster.call("trash", "restore", mount / "日本" / "new")
+    assert (mount / "日本" / "new").read_bytes() == b"new" * 10_000
+    cluster.call("fsck", cluster.folder)
 
 
 @pytest.mark.smoke

@@ -10,6 +10,7 @@ import pytest
 from tidefs.deploy.local_cluster.cluster_file import read
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.messages.hello import METASERVER
+from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
@@ -73,6 +74,9 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     late.mount(last, source)
     here = old.mount()
     (here / "work").mkdir()
+    (here / "many").mkdir()
+    for number in range(3 * MIGRATED_AT_ONCE):
+        (here / "many" / str(number)).touch()
 
     def start(**points):
         for name, point in points.items():
@@ -100,7 +104,10 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     work_on()
     snapshot = ("snapshot", "create", early.point / "work", "upgraded")
     wait_until(lambda: new.call(*snapshot, check=False).returncode == 0)
+    wait_until(lambda: not any("migrated" in note for note in new.status()["notes"]))
     work_on()
+    assert any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
+    new.call("fsck", new.folder)
 
     rounds = {name: programs.pop(name).finish() for name in ("early", "late", "here")}
     for point in (early.point, late.point, here):
@@ -124,7 +131,11 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     wait_until(lambda: fails(lambda: write_synced(late.point / "new")))
     assert fails((late.point / "unread").read_bytes)
     assert busy.check(here / "unread") == 1
-    assert "Traceback" not in "".join(log.read_text() for log in new.folder.glob("*/*log"))
+    assert "Traceback" not in "".join(log.read_text() for log in logs(new))
+
+
+def logs(cluster):
+    return cluster.folder.glob("*/*log")
 
 
 def write_synced(path):
