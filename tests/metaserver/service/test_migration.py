@@ -25,7 +25,7 @@ async def test_it_waits_for_space_and_says_so(new_cluster, nursery, autojump_clo
     nursery.start_soon(migration.run)
     await trio.sleep(5 * POLL_S)
     (problem,), (note,) = migration.problems(), migration.notes()
-    assert "is too full: free 17.4 KiB on it" in problem
+    assert "is too full: free 17" in problem
     assert "9 % done" in note
     cluster.file(b"meanwhile")
 

@@ -9,6 +9,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import chunk, meta, raft
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.ports import Ports
+from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
@@ -31,6 +32,7 @@ class FakeDriver:
         self.state = state
         self.term = self.leading = 7
         self.lease = True
+        self.group_clock = RealClock()
         self.changed = trio.Event()
 
     def has_lease(self, term):

@@ -13,7 +13,7 @@ from tidefs.metaserver.sessions.orphan_reaper import RETRY_MS, OrphanReaper
 from tidefs.metaserver.sessions.promises import Promises
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped, Orphaned
-from tidefs.metaserver.state.entries import EmptyBin, Reap, ReserveHandles
+from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
 
 CHUNKS = 2 * CHUNKS_DROPPED_MAX + 100
 
@@ -113,12 +113,12 @@ async def test_the_leader_asks_until_nothing_is_left(cluster, opens, reaper):
     assert not reaper.frees_space
 
 
-async def test_a_file_goes_whose_bin_is_emptied_before_it_arrives(cluster, driver, reaper):
+async def test_a_file_goes_whose_hour_is_purged_before_it_arrives(cluster, driver, reaper):
     """One entry puts it into the trash, and takes it out again."""
     trash = cluster.state.tables.trash
     cluster.do(SetTrash(1, 3_600))
     fill(cluster, cluster.file(), 1)
-    driver.meanwhile.append(lambda: driver.do(EmptyBin(trash.bins[0].epoch)))
+    driver.meanwhile.append(lambda: driver.do(PurgeHour(1, next(trash.tree.hours(1)).number)))
     driver.do(Unlink(1, b"file"))
     await trio.testing.wait_all_tasks_blocked()
     assert cluster.state.orphans() == []
