@@ -197,6 +197,9 @@ class Status(Message):
     locks_held: int = 0
     locks_waiting: int = 0
     notes: list[str] = msgspec.field(default_factory=list)
+    snapshot_bytes: int = 0
+    """Data that only snapshots have. Like the next field, it is not part of ``stored_bytes``."""
+    trash_bytes: int = 0
 
 
 # --- reads -----------------------------------------------------------------------------------

@@ -43,9 +43,14 @@ From cluster version 3 on:
 | 0x82 directory                  | nothing: its size is not reported to its parent yet |
 | 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
 | 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
+| 0x98 key, 0, epoch              | 1, or empty: see ``snapshots/preserved.py``         |
+| 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/held_space.py``           |
+| 0x9a epoch or 0                 | (bytes,) that this snapshot holds, or all of them   |
+| 0x9b                            | the last ``O`` key that was indexed afterwards, raw |
+| 0x9c volume                     | nothing: all its snapshots are to be removed        |
 
 A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
-The longest key is a name of 255 bytes behind 18 others; LMDB takes 511.
+The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
 """
 
 from collections.abc import Callable
@@ -103,7 +108,11 @@ TRASH_LINK = b"\x92"
 TRASH_HOUR = b"\x93"
 TRASH_INODE = b"\x94"
 
-# 0x98 to 0x9f: snapshots.
+VERSION_INDEX = b"\x98"
+CHARGE = b"\x99"
+HELD_BYTES = b"\x9a"
+INDEX_CURSOR = b"\x9b"
+ENDING_SNAPSHOTS = b"\x9c"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

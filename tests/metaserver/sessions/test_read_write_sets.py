@@ -189,6 +189,7 @@ def test_each_read_says_what_it_asks_about():
         "ListVolumes",
         "ListAccess",
         "ListSnapshots",
+        "ListSnapshotUsage",
         "ListChanges",
     }
     assert {read.__name__ for read in READS if read not in READ_SETS} == about_none
