@@ -48,7 +48,8 @@ class MountReport(msgspec.Struct):
 
 class Report(msgspec.Struct):
     """The report, as ``status --json`` prints it. ``problems`` are sentences; the cluster is
-    healthy when there are none. ``notes`` are sentences that need no action."""
+    healthy when there are none. ``notes`` are sentences that need no action. ``stored_bytes`` is
+    the space in files, without that in snapshots and in the trash."""
 
     source: str
     cluster: str
@@ -66,6 +67,8 @@ class Report(msgspec.Struct):
     mounts: list[MountReport]
     problems: list[str]
     notes: list[str] = msgspec.field(default_factory=list)
+    snapshot_bytes: int = 0
+    trash_bytes: int = 0
 
     def as_builtins(self) -> Any:
         """For JSON."""
@@ -101,6 +104,8 @@ def report_of(source: str, status: Status | None, unreachable: str) -> Report:
     report.replicas = status.replicas_wanted
     report.inodes = status.inodes
     report.stored_bytes = status.stored_bytes
+    report.snapshot_bytes = status.snapshot_bytes
+    report.trash_bytes = status.trash_bytes
     report.chunks = status.chunks
     report.chunks_missing_copies = status.chunks_missing_copies
     report.sessions = status.sessions

@@ -123,6 +123,8 @@ def _lines(report: Report, access: str) -> list[str]:
         lines += [
             f"space    {space}{each if report.replicas > 1 else ''}",
             f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",
+            f"held     {format_size(report.snapshot_bytes)} in snapshots,"
+            f" {format_size(report.trash_bytes)} in the trash",
             f"chunks   {count(report.chunks, 'chunk')}" + (f", {copies}" if report.chunks else ""),
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),

@@ -14,6 +14,7 @@ from ...fs.ports.clock import elapsed_ns
 from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
 from ..chunks.placement import ROOM_PARTS
+from ..state.snapshots.held_space import TOTAL
 from . import draining
 from .group_status import GroupView
 from .leader import Leader
@@ -99,6 +100,8 @@ def status(leader: Leader, view: MemberView, incidents: IncidentLog) -> Status:
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,
         notes=list(_notes(leader, view)),
+        snapshot_bytes=leader.state.tables.history.space.of(TOTAL),
+        trash_bytes=trash.stored_bytes(),
     )
 
 

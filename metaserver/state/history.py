@@ -1,126 +1,159 @@
 """What snapshots need: records as they were before they were changed.
 
-A snapshot costs nothing when it is made. Later the first change of a record keeps what the record
-was, under the number of the newest snapshot, as copy-on-write does with blocks (Hitz, Lau and
-Malcolm 1994, section 5.1, for WAFL). A snapshot reads what was kept for it or for the next one
-after it, and else the present record.
+A snapshot costs nothing when it is made. Later the first change of a record preserves its previous
+version, as copy-on-write does with blocks (Hitz, Lau and Malcolm 1994, section 5.1, for WAFL).
 
-When a snapshot is removed, the one before it gets what it has not kept itself, a bounded number of
-records with each entry of the log.
+A version is stored under its *holder*, the newest snapshot that needs it. Every snapshot needs all
+inodes, names and attributes: they say what it contains. Once the cluster is migrated to version 3,
+chunks and inline data are needed only by snapshots that reach their file (``snapshots/reach.py``),
+and without a holder nothing is preserved.
+
+When a snapshot is removed, each of its versions passes to the next older holder or is deleted, a
+bounded number with each entry of the log.
 """
 
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 
-from msgspec.structs import replace
-
-from ...fs.codec import decode, pack, unpack
-from ...fs.messages.base import Message
+from ...fs.codec import pack, unpack
+from ...fs.replicated_limits import SNAPSHOTS_MAX_UNMIGRATED, VERSIONS_AT_ONCE
 from . import keys
 from .kv import KeyValue
+from .records import Totals
+from .snapshots.held_space import HeldSpace
+from .snapshots.preserved import Version, Versions
+from .snapshots.reach import Reach
+from .snapshots.snapshot_list import SnapshotList, SnapshotRecord, newest_of
 
-_KEPT = frozenset(
-    key[0] for key in (keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE)
-) | {keys.MAP[0], keys.SPANS[0], keys.BACK_REFERENCE[0]}
-"""The tables that have files and their names."""
+__all__ = ["History", "Past", "SnapshotRecord"]
+
 _MAP = keys.MAP[0]
-_PREFIX_BYTES = len(keys.numbered(keys.KEPT, 0))
-_ABSENT = b""
-_THERE = b"\1"
-
-
-class SnapshotRecord(Message):
-    """One snapshot. ``epoch`` is the index of the entry that made it. ``removed``: what was kept
-    for it is still to be deleted."""
-
-    epoch: int
-    number: int
-    directory: int
-    name: bytes
-    made_ns: int
-    volume: int
-    nonce: bytes
-    floor: int
-    removed: bool = False
+_DATA = frozenset({_MAP, keys.INLINE[0]})
+_DECIDE_REACH = frozenset({keys.SPANS[0], keys.BACK_REFERENCE[0]})
+_KEPT = (
+    _DATA | _DECIDE_REACH | {key[0] for key in (keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR)}
+)
+"""The tables that have files and their names."""
+_BEHIND_ALL = b"\xff"
+_NUMBERED_BYTES = len(keys.numbered(keys.LISTING, 0))
 
 
 class History:
-    """A key-value store that keeps what is needed before it changes it."""
+    """A key-value store that preserves what snapshots need before it changes a record."""
 
-    def __init__(self, kv: KeyValue) -> None:
+    def __init__(self, kv: KeyValue, totals: Totals) -> None:
         self._kv = kv
+        self._totals = totals
         self.get: Callable[[bytes], bytes | None] = kv.get
         self.scan = kv.scan
         self.put: Callable[[bytes, bytes], None]
         self.delete: Callable[[bytes], bool]
-        self._records: list[SnapshotRecord] = []
-        self._use([decode(SnapshotRecord, packed) for _, packed in kv.scan(keys.SNAPSHOT)])
+        self.list = SnapshotList(kv)
+        """Only ``begin``, ``end`` and ``sweep`` change it."""
+        self.versions = Versions(kv, self.list, totals)
+        self.reach = Reach(kv, self.list, self.versions, totals)
+        self.space = HeldSpace(kv, self.reach)
+        self._snapshots_changed()
 
-    def _use(self, records: list[SnapshotRecord]) -> None:
+    def _snapshots_changed(self) -> None:
         """Without snapshots a change costs nothing more."""
-        self._records = records
-        self.epochs = [record.epoch for record in records]
-        living = [record.epoch for record in records if not record.removed]
-        self._newest = living[-1] if living else 0
-        self.directories = frozenset(one.directory for one in records if not one.removed)
-        """Those that have snapshots."""
-        self.put = self._put if living else self._kv.put
-        self.delete = self._delete if living else self._kv.delete
+        self.put = self._put if self.list.living else self._kv.put
+        self.delete = self._delete if self.list.living else self._kv.delete
+        self.reach.forget()
+
+    def end_entry(self) -> None:
+        """Write the buffered counters. The entry may have changed records past the history."""
+        self.space.counters.flush()
+        self.reach.forget()
 
     # --- snapshots
 
     @property
+    def epochs(self) -> Sequence[int]:
+        """Those under which versions may be stored, also of removed snapshots, in order."""
+        return self.list.epochs
+
+    @property
     def snapshots(self) -> Sequence[SnapshotRecord]:
-        """Those that were not removed, the oldest first."""
-        return [record for record in self._records if not record.removed]
+        """All living ones, the oldest first. ``list`` finds single ones without visiting all."""
+        return [*map(self.list.at, self.list.living)]
+
+    @property
+    def directories(self) -> Collection[int]:
+        """Those that have snapshots."""
+        return self.list.directories
 
     @property
     def floor(self) -> int:
         """Chunks that were written at this version or an older one are not written any more."""
-        return max((record.floor for record in self._records), default=0)
+        return self.list.floor
 
     def begin(self, record: SnapshotRecord) -> None:
-        """Keep from now on what is changed."""
-        self._kv.put(keys.numbered(keys.SNAPSHOT, record.epoch), pack(record))
-        self._use([*self._records, record])
+        """Preserve from now on what is changed."""
+        self.list.add(record)
+        self._snapshots_changed()
 
     def end(self, record: SnapshotRecord) -> None:
         """A snapshot is removed; ``sweep`` does the rest."""
-        removed = replace(record, removed=True)
-        self._kv.put(keys.numbered(keys.SNAPSHOT, record.epoch), pack(removed))
-        self._use([removed if one.epoch == record.epoch else one for one in self._records])
+        self.list.mark_removed(record)
+        self._snapshots_changed()
+
+    def end_all(self, volume: int) -> None:
+        """Remove the snapshots of a volume. ``sweep`` removes those that are too many for now."""
+        for epoch in self.list.of_volume(volume)[-SNAPSHOTS_MAX_UNMIGRATED:]:
+            self.end(self.list.at(epoch))
+        key = keys.numbered(keys.ENDING_SNAPSHOTS, volume)
+        if self.list.of_volume(volume):
+            self._kv.put(key, b"")
+        else:
+            self._kv.delete(key)
+
+    def _ending_volume(self) -> int:
+        return next((keys.last_number(key) for key, _ in self._kv.scan(keys.ENDING_SNAPSHOTS)), 0)
 
     @property
-    def has_removed(self) -> bool:
-        """Whether there is anything to sweep."""
-        return any(record.removed for record in self._records)
+    def has_work(self) -> bool:
+        """Whether there is anything for ``sweep``."""
+        return bool(self.list.removed) or self.versions.is_indexing
 
-    def sweep(self, most: int) -> tuple[list[int], int]:
-        """Give what was kept for removed snapshots to earlier ones, or delete it; ``most`` records.
-        The answer has the chunks that no snapshot has any more, and the number of records."""
+    def sweep(self, most: int) -> list[int]:
+        """Process up to ``most`` versions: index those from before the migration, and pass on or
+        delete those of removed snapshots. The answer has the chunks that no snapshot has any more.
+        """
+        is_migrated = self._totals.migrated_index > 0
+        left = min(most, VERSIONS_AT_ONCE) if is_migrated else most
+        if self.list.removed and (volume := self._ending_volume()):
+            self.end_all(volume)
+            return []
+        if left > 0 and self.versions.is_indexing:
+            for version in self.versions.index_older(left):
+                self.space.charge(version)
+            return []
         unpinned: list[int] = []
-        swept = 0
-        while swept < most and self.has_removed:
-            at = next(at for at, record in enumerate(self._records) if record.removed)
-            epoch, before = self.epochs[at], self.epochs[at - 1] if at else 0
-            kept = keys.numbered(keys.KEPT, epoch)
-            found = list(islice(self._kv.scan(kept), most - swept))
-            for key, value in found:
-                self._kv.delete(key)
-                earlier = keys.kept(before, key[_PREFIX_BYTES:])
-                if before and self._kv.get(earlier) is None:
-                    self._kv.put(earlier, value)
-                elif key[_PREFIX_BYTES] == _MAP and value != _ABSENT:
-                    unpinned += self._unpin(unpack(value[1:]))
-            swept += len(found)
-            if swept < most:
-                self._kv.delete(keys.numbered(keys.SNAPSHOT, epoch))
-                self._use(self._records[:at] + self._records[at + 1 :])
-        return unpinned, swept
+        while left > 0 and self.list.removed:
+            epoch = self.list.removed[0]
+            found = list(islice(self.versions.of_epoch(epoch), left))
+            for version in found:
+                unpinned += self._pass_on(version)
+            left -= len(found)
+            if left > 0:
+                self.list.forget(epoch)
+                self.versions.forget_cursor()
+                left -= is_migrated
+        return unpinned
+
+    def _pass_on(self, version: Version) -> list[int]:
+        key, epoch, value = version
+        holder = self._holder(key, epoch)
+        self._drop(version)
+        if holder and self.versions.first(key, holder, epoch) is None:
+            self._store(Version(key, holder, value))
+        elif key[0] == _MAP and value is not None:
+            return self._unpin(unpack(value))
+        return []
 
     # --- records
 
@@ -132,37 +165,60 @@ class History:
     def _delete(self, key: bytes) -> bool:
         if key[0] in _KEPT:
             self._keep(key)
-            kept = keys.kept(self._newest, key)
-            if self._newest == self.epochs[-1] and self._kv.get(kept) == _ABSENT:
-                self._kv.delete(kept)  # what came and went between two snapshots takes no room
+            newest = self.list.living[-1]
+            absent = Version(key, newest, None)
+            if newest == self.epochs[-1] and self.versions.at(key, newest) == absent:
+                self._drop(absent)  # what came and went between two snapshots takes no space
         return self._kv.delete(key)
 
     def _keep(self, key: bytes) -> None:
-        if self.changed_since(self._newest, key):
+        if key[0] in _DECIDE_REACH:
+            self.reach.forget()
+        holder = self._holder(key, keys.NUMBER_MAX)
+        if not holder or self.versions.first(key, holder) is not None:
             return
         value = self._kv.get(key)
-        self._kv.put(keys.kept(self._newest, key), _ABSENT if value is None else _THERE + value)
+        self._store(Version(key, holder, value))
         if value is not None and key[0] == _MAP:
             self._pin(unpack(value))
 
-    def changed_since(self, epoch: int, key: bytes) -> bool:
-        """Whether a record was changed after a snapshot."""
-        later = self.epochs[bisect_left(self.epochs, epoch) :]
-        return any(self._kv.get(keys.kept(one, key)) is not None for one in later)
+    def _holder(self, key: bytes, until: int) -> int:
+        if key[0] in _DATA and self._totals.migrated_index:
+            return self.reach.holder(key, until)
+        return newest_of(self.list.living, until)
 
-    def earlier(self, key: bytes) -> Iterator[bytes]:
-        """What a record was at snapshots after which it was changed."""
-        kept = (self._kv.get(keys.kept(epoch, key)) for epoch in self.epochs)
-        return (value[1:] for value in kept if value)
+    def _store(self, version: Version) -> None:
+        self.versions.put(version)
+        if version.key[0] in _DATA and self._totals.migrated_index:
+            self.space.charge(version)
+
+    def _drop(self, version: Version) -> None:
+        self.versions.delete(version.key, version.epoch)
+        if version.key[0] in _DATA and self._totals.migrated_index:
+            self.space.release(version)
+        if version.key[0] in _DECIDE_REACH:
+            self.reach.forget()
+
+    def is_shared(self, key: bytes) -> bool:
+        """Whether a snapshot reads the present record of the chunk map with this key."""
+        holder = self.reach.holder(key, keys.NUMBER_MAX)
+        return holder != 0 and self.versions.first(key, holder) is None
+
+    def kept_for(
+        self, epoch: int, prefix: bytes, after: bytes
+    ) -> Iterator[tuple[bytes, int, bytes | None]]:
+        """The records behind ``after`` that were changed between a snapshot and the next one: key,
+        ``epoch``, and what it was; None: there was none. Not for chunk maps and inline data."""
+        return self.versions.of_epoch(epoch, prefix, after)
 
     # --- chunks
 
     def is_pinned(self, handle: int) -> bool:
         """Whether a snapshot has a chunk that its file does not have any more."""
-        return bool(self._records) and self._kv.get(keys.numbered(keys.PINNED, handle)) is not None
+        return bool(self.epochs) and self._kv.get(keys.numbered(keys.PINNED, handle)) is not None
 
     def pinned(self) -> Iterator[tuple[int, int]]:
-        """Each such chunk, and how often it was kept."""
+        """Each such chunk, and the number of versions that name it."""
         for key, packed in self._kv.scan(keys.PINNED):
             yield keys.last_number(key), unpack(packed)
 
@@ -181,53 +237,46 @@ class History:
         self._kv.delete(key)
         return [handle]
 
-    def kept_for(
-        self, epoch: int, prefix: bytes, after: bytes
-    ) -> Iterator[tuple[bytes, int, bytes | None]]:
-        """The records behind ``after`` that were changed between a snapshot and the next one: key,
-        ``epoch``, and what it was; None: there was none."""
-        begin = keys.kept(epoch, after) if after else b""
-        for key, value in self._kv.scan(keys.kept(epoch, prefix), begin):
-            yield key[_PREFIX_BYTES:], epoch, None if value == _ABSENT else value[1:]
-
-    def kept(self) -> Iterator[tuple[int, bytes, bytes | None]]:
-        """Everything that was kept: epoch, key, and the value, None: there was none."""
-        for key, value in self._kv.scan(keys.KEPT):
-            value_then = None if value == _ABSENT else value[1:]
-            yield keys.first_number(key), key[_PREFIX_BYTES:], value_then
-
 
 class Past:
-    """The store as it was at a snapshot. Read only."""
+    """The store as it was at a snapshot. Read only, and without snapshots of its own.
+
+    Chunk maps and inline data are valid only for inodes that the snapshot reaches.
+    """
 
     def __init__(self, kv: KeyValue, history: History, epoch: int) -> None:
         self._kv = kv
         self._history = history
         self._epoch = epoch
 
-    def _later(self) -> Sequence[int]:
-        epochs = self._history.epochs
-        return epochs[bisect_left(epochs, self._epoch) :]
-
     def get(self, key: bytes) -> bytes | None:
         if key[0] in _KEPT:
-            for epoch in self._later():
-                kept = self._kv.get(keys.kept(epoch, key))
-                if kept is not None:
-                    return None if kept == _ABSENT else kept[1:]
+            return self._history.versions.value_at(key, self._epoch)
         return self._kv.get(key)
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        if prefix == keys.SNAPSHOT:
+            return
         if not prefix or prefix[0] not in _KEPT:
             yield from self._kv.scan(prefix, after)
             return
-        order = [self._history.kept_for(epoch, prefix, after) for epoch in self._later()]
-        order.append((key, keys.NUMBER_MAX, value) for key, value in self._kv.scan(prefix, after))
-        last = None
-        for key, _, value in heapq.merge(*order):
+        stop, last = self._stop(prefix), None
+        preserved = self._history.versions.since(self._epoch, prefix, after, stop)
+        present = (Version(key, keys.NUMBER_MAX, now) for key, now in self._kv.scan(prefix, after))
+        for key, _, value in heapq.merge(preserved, present):
+            if key >= stop:
+                return
             if key != last and value is not None:
                 yield key, value
             last = key
+
+    def _stop(self, prefix: bytes) -> bytes:
+        """Cookies only rise, so a listing can ignore all names that were added later."""
+        if prefix[:1] == keys.LISTING and len(prefix) == _NUMBERED_BYTES:
+            directory = self._history.reach.inode_at(keys.first_number(prefix), self._epoch)
+            if directory is not None:
+                return keys.paired(keys.LISTING, directory.number, directory.next_cookie)
+        return _BEHIND_ALL
 
     def put(self, key: bytes, value: bytes) -> None:
         raise AssertionError("a snapshot is not changed")

@@ -2,20 +2,25 @@
 
 Such an inode has a number of its own (`fs/snapshot_inodes.py`). Inside of the snapshot the same
 functions answer as outside, from the state as it was. A snapshot ends where another volume begins:
-the root of that volume is an empty directory.
+the root of that volume is an empty directory. An inode that a snapshot does not reach is stale.
 """
 
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
+from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.limits import FRAME_HEADER_MAX_BYTES, READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
-from ...fs.messages.snapshots import ListSnapshots, Schedule, Snapshot, Snapshots
+from ...fs.messages.snapshot_usage import ListSnapshotUsage, SnapshotUsage, SnapshotUsages
+from ...fs.messages.snapshots import ListSnapshots, Snapshots
+from ...fs.permissions import WRITE
 from ...fs.snapshot_inodes import (
     DIRECTORY,
     NAME,
@@ -26,6 +31,7 @@ from ...fs.snapshot_inodes import (
 )
 from .history import SnapshotRecord
 from .machine import State
+from .operations.snapshots import described
 from .records import FileChunk
 from .tables.chunks import NO_CUT
 from .tables.dentries import FIRST_COOKIE, printable
@@ -36,25 +42,61 @@ M = TypeVar("M", bound=Message)
 Read = Callable[[State, Any], tuple[Message, Buffer]]
 
 WRITABLE = 0o222
+_LISTED_BYTES = 24
+"""At most, for a snapshot in a reply, beside its name."""
+_LIST_BYTES_MAX = FRAME_HEADER_MAX_BYTES * 3 // 4
+"""The rest is for the schedules."""
 
 
 def list_snapshots(state: State, request: ListSnapshots) -> Snapshots:
-    """See the request."""
+    """See the request. NO_BUFFER_ROOM when the reply would not fit into a frame."""
+    snapshots = state.tables.history.list
+    records = [*map(snapshots.at, _epochs(state, request.directory))]
+    if sum(len(one.name) + _LISTED_BYTES for one in records) > _LIST_BYTES_MAX:
+        raise TideError(
+            Code.NO_BUFFER_ROOM,
+            f"{len(records)} snapshots do not fit into one reply: list them with a newer `tidefs`",
+        )
+    schedules = [one for one in state.schedules() if request.directory in (0, one.directory)]
+    return Snapshots([*map(described, records)], schedules)
 
-    def is_wanted(one: Snapshot | Schedule) -> bool:
-        return request.directory in (0, one.directory)
 
-    return Snapshots(
-        [*filter(is_wanted, state.snapshots())], [*filter(is_wanted, state.schedules())]
-    )
+def list_snapshot_usage(state: State, request: ListSnapshotUsage) -> SnapshotUsages:
+    """See the request. The cursor is an epoch."""
+    history = state.tables.history
+    epochs, end = _page(_epochs(state, request.directory), request.after, READDIR_ENTRIES_MAX)
+    found = [
+        SnapshotUsage(described(history.list.at(one)), history.space.of(one)) for one in epochs
+    ]
+    return SnapshotUsages(found, epochs[-1] if epochs else request.after, end)
+
+
+def _epochs(state: State, directory: int) -> Sequence[int]:
+    snapshots = state.tables.history.list
+    return snapshots.of_directory(directory) if directory else snapshots.living
+
+
+def _page(epochs: Sequence[int], after: int, most: int) -> tuple[Sequence[int], bool]:
+    """The next epochs behind ``after``, and whether they are the last ones."""
+    at = bisect_right(epochs, after)
+    return epochs[at : at + most], at + most >= len(epochs)
 
 
 def snapshot_with(state: State, number: int) -> SnapshotRecord:
     """The snapshot with this number; STALE_HANDLE when it was removed."""
-    found = next((one for one in state.tables.history.snapshots if one.number == number), None)
+    found = state.tables.history.list.numbered(number)
     if found is None:
         raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
     return found
+
+
+def _reached(state: State, record: SnapshotRecord, number: int) -> Inode:
+    """An inode as it is in a snapshot; STALE_HANDLE when the snapshot does not contain it."""
+    reach = state.tables.history.reach
+    inode = reach.inode_at(number, record.epoch)
+    if inode is None or not reach.reaches(record, inode):
+        raise TideError(Code.STALE_HANDLE, f"inode {number}")
+    return inode
 
 
 def attributes_of(state: State, number: int) -> Attributes:
@@ -76,7 +118,9 @@ def chunks_of(state: State, number: int, first: int, count: int) -> list[FileChu
     snapshot, inode = split(number) if is_in_snapshot(number) else (0, number)
     if not snapshot or is_in_trash(number):
         return state.chunks(inode, first, count)
-    found = state.at(snapshot_with(state, snapshot)).chunks(inode, first, count)
+    record = snapshot_with(state, snapshot)
+    _reached(state, record, inode)
+    found = state.at(record).chunks(inode, first, count)
     return [msgspec.structs.replace(one, cut=NO_CUT) for one in found]
 
 
@@ -91,7 +135,7 @@ def read_snapshot(
         return _read_directory(state, request, inode), b""
     record = snapshot_with(state, snapshot)
     past = state.at(record)
-    found = past.tables.inodes.require(inode)
+    found = _reached(state, record, inode)
     if isinstance(request, meta.Lookup):
         return _lookup(state, past, record, found, request), b""
     if found.volume != record.volume and isinstance(request, meta.ReadDirectory):
@@ -133,7 +177,7 @@ def look_up_snapshots(state: State, request: meta.Lookup) -> meta.Entry:
 
 def _read_directory(state: State, request: Request[Any], directory: int) -> Message:
     here = _attributes(state, directory)
-    mine = [one for one in state.tables.history.snapshots if one.directory == directory]
+    snapshots = state.tables.history.list
     if isinstance(request, meta.GetAttributes):
         return meta.Node(here)
     if isinstance(request, meta.Lookup):
@@ -141,44 +185,54 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
             return meta.Entry(here, here)
         if request.name == b"..":
             return meta.Entry(state.attributes(directory), here)
-        found = next((one for one in mine if one.name == request.name), None)
+        found = snapshots.named(directory, request.name)
         if found is None:
             raise _no_entry(request)
         return meta.Entry(_root(state, found), here)
     if isinstance(request, meta.ReadDirectory):
+        most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
+        epochs, end = _page(snapshots.of_directory(directory), request.cookie - FIRST_COOKIE, most)
         entries = [
             meta.DirectoryEntry(one.name, FIRST_COOKIE + one.epoch, _root(state, one))
-            for one in mine
-            if FIRST_COOKIE + one.epoch > request.cookie
+            for one in map(snapshots.at, epochs)
         ]
-        most = max(1, request.count_max)
-        return meta.Listing(here, entries[:most], end=len(entries) <= most)
-    if isinstance(request, meta.ListXattrs):
-        return meta.Names([])
-    if isinstance(request, meta.GetXattr):
-        raise TideError(Code.NO_ATTRIBUTE, f"inode {here.inode}")
+        return meta.Listing(here, entries, end)
+    if isinstance(request, meta.ListXattrs | meta.GetXattr):
+        return _read_acl(state, request, directory)
     raise TideError(Code.IS_A_DIRECTORY, f"inode {here.inode}")
+
+
+def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory: int) -> Message:
+    """The only extended attribute of ``.snapshots``: the ACL of its directory, without write
+    permission."""
+    stored = state.tables.xattrs.get(directory, acl.ACCESS)
+    if isinstance(request, meta.ListXattrs):
+        return meta.Names([] if stored is None else [acl.ACCESS])
+    if request.name != acl.ACCESS or stored is None:
+        raise TideError(Code.NO_ATTRIBUTE, f"inode {request.inode}")
+    entries = (one._replace(permissions=one.permissions & ~WRITE) for one in acl.decode(stored))
+    return meta.Value(acl.encode(tuple(entries)))
 
 
 def _attributes(state: State, directory: int) -> Attributes:
     """Those of ``.snapshots``: who may read the directory may read it, and nobody may write."""
     above = state.tables.inodes.require(directory).attributes()
-    mine = [one for one in state.tables.history.snapshots if one.directory == directory]
+    count = len(state.tables.history.list.of_directory(directory))
     return msgspec.structs.replace(
         above,
         inode=inode_in(DIRECTORY, directory),
         kind=Kind.DIRECTORY,
         mode=above.mode & ~WRITABLE,
-        links=2 + len(mine),
-        size=len(mine),
+        links=2 + count,
+        size=count,
         stored_bytes=0,
-        has_xattrs=False,
+        has_xattrs=state.tables.xattrs.get(directory, acl.ACCESS) is not None,
         caching="",
     )
 
 
 def _root(state: State, record: SnapshotRecord) -> Attributes:
-    return _numbered(state.at(record).attributes(record.directory), record)
+    return _numbered(_reached(state, record, record.directory).attributes(), record)
 
 
 def _no_entry(request: meta.Lookup) -> TideError:

@@ -15,6 +15,8 @@ from tidefs.client.mount import status_file
 from tidefs.deploy.admin import snapshots
 from tidefs.fs.errors import Code, TideError
 
+from .posix import a_list
+
 pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
@@ -221,8 +223,7 @@ def test_what_was_cut_off_before_is_not_in_it(make_cluster, snapshot):
         assert (len(content), content.count(b"x")) == (MIB, kept)
 
 
-def test_chunks_may_outlive_their_volume(make_cluster, snapshot, wait_until):
-    """A snapshot holds the chunks of all volumes."""
+def test_a_volume_below_a_snapshot_can_be_removed(make_cluster, snapshot, wait_until):
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.folder, "team")
     point = cluster.mount()
@@ -231,6 +232,52 @@ def test_chunks_may_outlive_their_volume(make_cluster, snapshot, wait_until):
     cluster.call("volume", "remove", cluster.folder, "team", "--force")
     wait_until(lambda: "team" not in cluster.call("volume", "list", cluster.folder).stdout)
     cluster.call("fsck", cluster.folder)
+
+
+def test_it_holds_only_its_own_files_and_status_shows_them(make_cluster, snapshot, wait_until):
+    cluster = make_cluster()
+    cluster.call("volume", "set", cluster.folder, "root", "--trash", "none")
+    point = cluster.mount()
+    for name, size in ("inside", 2 * MIB), ("beside", 3 * MIB):
+        (point / name).mkdir()
+        (point / name / "file").write_bytes(b"x" * size)
+    snapshot("create", point / "inside", "first")
+    for name in "inside", "beside":
+        (point / name / "file").unlink()
+
+    def space():
+        status = json.loads(cluster.call("status", cluster.folder, "--json").stdout)
+        return status["stored_bytes"], status["snapshot_bytes"], status["trash_bytes"]
+
+    wait_until(lambda: space() == (0, 2 * MIB, 0))
+    assert "2 MiB in snapshots, 0 B in the trash" in cluster.call("status", cluster.folder).stdout
+    assert (point / "inside/.snapshots/first/file").read_bytes() == b"x" * 2 * MIB
+    cluster.call("fsck", cluster.folder)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_the_hidden_directory_obeys_the_acl_of_its_parent(make_cluster, snapshot):
+    cluster = make_cluster()
+    top, there = cluster.mount("here") / "top", cluster.mount("there") / "top"
+    top.mkdir()
+    snapshot("create", top, "first")
+
+    def may_list(user):
+        options = {"user": user, "group": user, "capture_output": True}
+        command = ["ls", ".snapshots"]
+        runs = [subprocess.run(command, cwd=one, check=False, **options) for one in (top, there)]
+        assert runs[0].returncode == runs[1].returncode
+        return runs[0].returncode == 0
+
+    assert may_list(1001)
+    for permissions, others in (1, 5), (7, 1):
+        acl = a_list(USER_OBJ=7, USER=(permissions, 1001), GROUP_OBJ=0, MASK=7, OTHER=others)
+        os.setxattr(top, "system.posix_acl_access", acl)
+        assert (may_list(1001), may_list(1002)) == (permissions == 7, others == 5)
+    top.chmod(0o715)
+    assert (may_list(1001), may_list(1002)) == (False, True)
+    os.removexattr(top, "system.posix_acl_access")
+    assert may_list(1001)
 
 
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):

@@ -83,7 +83,7 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
         what, place = f"chunk {handle}", f"{chunk.index} of inode {chunk.inode}"
         record_key = keys.numbered(keys.CHUNK, handle)
         packed = tables.kv.get(record_key)
-        if not chunks.is_in_file(handle, chunk) and not tables.history.is_pinned(handle):
+        if not chunks.is_in_file(handle, chunk) and not chunks.is_held(handle, chunk):
             file = tables.inodes.get(chunk.inode)
             changes = []
             if file is not None and not chunks.handle_at(chunk.inode, chunk.index):

@@ -4,8 +4,8 @@ from ....fs.codec import Buffer, pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetSchedule, Snapshot
-from ....fs.replicated_limits import SCHEDULED_MAX, SNAPSHOTS_MAX
-from ....fs.snapshot_inodes import INODE_END, TRASH
+from ....fs.replicated_limits import SCHEDULED_MAX, SNAPSHOTS_MAX, SNAPSHOTS_MAX_UNMIGRATED
+from ....fs.snapshot_inodes import EXTENDED_END, EXTENDED_INODE_END, INODE_END, NUMBER_END, TRASH
 from .. import keys
 from ..effects import ChunksDropped, Context
 from ..entries import CopyOnWrite
@@ -17,6 +17,9 @@ from ..versions import SNAPSHOTS
 from .checks import check_name
 from .registry import Perform, operation
 
+_FIRST_NUMBERS = range(1, TRASH)
+_EXTENDED_NUMBERS = range(NUMBER_END, EXTENDED_END)
+
 
 @operation(CreateSnapshot)
 def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) -> Perform:
@@ -26,24 +29,20 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
         raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
     check_name(request.name)
     directory = tables.inodes.living_directory(request.directory)
-    existing = _find(tables, request.directory, request.name)
+    existing = tables.history.list.named(request.directory, request.name)
     if existing is not None:
         if request.nonce and existing.nonce == request.nonce:
             return lambda context: described(existing)
         raise TideError(
             Code.EXISTS, f"directory {directory.number} has a snapshot {printable(request.name)}"
         )
-    taken = {one.number for one in tables.history.snapshots}
-    if len(taken) >= SNAPSHOTS_MAX:
-        raise TideError(
-            Code.NO_SPACE, f"there are {SNAPSHOTS_MAX} snapshots, which is the most: remove some"
-        )
+    numbers = _numbers(tables)
 
     def perform(context: Context) -> Message:
         _names_changed(tables, directory)
         record = SnapshotRecord(
             context.log_index,
-            _next_number(tables),
+            _next_number(tables, numbers),
             directory.number,
             request.name,
             context.time_ns,
@@ -60,7 +59,7 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
 @operation(RemoveSnapshot)
 def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) -> Perform:
     """See the request. The directory may be gone."""
-    found = _find(tables, request.directory, request.name)
+    found = tables.history.list.named(request.directory, request.name)
     if found is None:
         raise TideError(
             Code.NO_ENTRY,
@@ -129,11 +128,6 @@ def described(record: SnapshotRecord) -> Snapshot:
     return Snapshot(record.number, record.directory, record.name, record.made_ns)
 
 
-def _find(tables: Tables, directory: int, name: bytes) -> SnapshotRecord | None:
-    snapshots = tables.history.snapshots
-    return next((one for one in snapshots if (one.directory, one.name) == (directory, name)), None)
-
-
 def _names_changed(tables: Tables, directory: Inode) -> None:
     """Clients must look again whether there is ``.snapshots``, and what is in it."""
     directory.change += 1
@@ -141,10 +135,32 @@ def _names_changed(tables: Tables, directory: Inode) -> None:
     tables.inodes.put(directory)
 
 
-def _next_number(tables: Tables) -> int:
+def _numbers(tables: Tables) -> range:
+    """The range that has the number of a new snapshot. NO_SPACE when there can be no other one."""
+    snapshots = tables.history.list
+    count = len(snapshots.living)
+    most = SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX_UNMIGRATED
+    if count >= most:
+        raise TideError(
+            Code.NO_SPACE, f"there are {most} snapshots, which is the most: remove some"
+        )
+    if count - snapshots.extended < len(_FIRST_NUMBERS):
+        return _FIRST_NUMBERS
+    if tables.totals.next_inode > EXTENDED_INODE_END:
+        raise TideError(
+            Code.NO_SPACE,
+            f"with inode numbers above {EXTENDED_INODE_END} there are only"
+            f" {len(_FIRST_NUMBERS)} snapshot numbers, and all are in use: remove the oldest"
+            " snapshots",
+        )
+    return _EXTENDED_NUMBERS
+
+
+def _next_number(tables: Tables, numbers: range) -> int:
     """One that was not in use for long: programs and clients may remember inode numbers."""
-    taken = {one.number for one in tables.history.snapshots}
+    number = tables.totals.snapshot
     while True:
-        tables.totals.snapshot = tables.totals.snapshot % (TRASH - 1) + 1
-        if tables.totals.snapshot not in taken:
-            return tables.totals.snapshot
+        number = number + 1 if number + 1 in numbers else numbers.start
+        if tables.history.list.numbered(number) is None:
+            tables.totals.snapshot = number
+            return number

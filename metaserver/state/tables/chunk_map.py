@@ -41,6 +41,18 @@ class Detached(NamedTuple):
         return place if place in self.places else None
 
 
+def is_shown(spans: bytes | None, place: int) -> bool:
+    """Whether a place is part of a file that has this record of spans."""
+    return _place_in(spans, place % END) == place
+
+
+def _place_in(spans: bytes | None, index: int) -> int:
+    if spans is None:
+        return index
+    generation = next(found for first, found in reversed(unpack(spans)) if first <= index)
+    return int(generation) * END + index
+
+
 class ChunkMap:
     """The handles of all chunks, by inode and index."""
 
@@ -112,6 +124,14 @@ class ChunkMap:
         places = (part.place_of(index) for part in self.all_detached(inode))
         return max((self._handle(inode, place) for place in places if place is not None), default=0)
 
+    def detached_key(self, inode: int, index: int, handle: int) -> bytes | None:
+        """The key of the record of a detached chunk; None: no such record is left."""
+        for part in self.all_detached(inode) if self.has_generations(inode) else ():
+            place = part.place_of(index)
+            if place is not None and self._handle(inode, place) == handle:
+                return keys.paired(keys.MAP, inode, place)
+        return None
+
     def chunks_in(self, part: Detached) -> Iterator[tuple[int, int]]:
         """(index, handle) of chunks that were detached together, by index."""
         return self._found_at(part.inode, part.places)
@@ -148,11 +168,7 @@ class ChunkMap:
         return _NEVER_CUT if packed is None else unpack(packed)
 
     def _place(self, inode: int, index: int) -> int:
-        packed = self._kv.get(keys.numbered(keys.SPANS, inode))
-        if packed is None:
-            return index
-        generation = next(found for first, found in reversed(unpack(packed)) if first <= index)
-        return int(generation) * END + index
+        return _place_in(self._kv.get(keys.numbered(keys.SPANS, inode)), index)
 
     def _places(self, inode: int, first: int, stop: int) -> Iterator[range]:
         """The places of the indexes from ``first`` to ``stop - 1``."""

@@ -25,7 +25,7 @@ from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX
 from .. import keys
 from ..history import History
 from ..records import ChunkRecord, FileChunk, Totals
-from ..versions import BOUNDED_DELETION
+from ..versions import BACK_REFERENCES, BOUNDED_DELETION
 from .chunk_map import END, ChunkMap
 from .inode import Inode
 from .inodes import Inodes
@@ -49,8 +49,7 @@ class Chunks:
         """The chunk with this handle, which a file or a snapshot has, or None."""
         if not 0 < handle < self._totals.next_handle:
             return None
-        packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
-        chunk = None if packed is None else ChunkRecord(*unpack(packed))
+        chunk = self._stored(handle)
         return None if chunk is None or self._is_detached(handle, chunk) else chunk
 
     def is_in_file(self, handle: int, chunk: ChunkRecord) -> bool:
@@ -62,9 +61,19 @@ class Chunks:
         chunk = self.record(handle)
         if chunk is None or not self.is_in_file(handle, chunk):
             return False
-        epochs = [one.epoch for one in self._kv.snapshots if one.volume == chunk.volume]
+        # A chunk that was published from another file may be pinned as a part of that one.
         place = self.map.key_of(chunk.inode, chunk.index)
-        return bool(epochs) and not self._kv.changed_since(epochs[-1], place)
+        return self._kv.is_pinned(handle) or self._kv.is_shared(place)
+
+    def is_held(self, handle: int, chunk: ChunkRecord) -> bool:
+        """Whether a snapshot has a chunk that is in no file. A detached chunk is pinned only when
+        ``sweep`` reaches it, and must not look like garbage until then."""
+        if self._kv.is_pinned(handle):
+            return True
+        if self._totals.version < BACK_REFERENCES:
+            return False
+        place = self.map.detached_key(chunk.inode, chunk.index, handle)
+        return place is not None and self._kv.is_shared(place)
 
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
         """The file gets a copy, of ``length`` bytes, of a chunk that snapshots have. The answer has
@@ -76,6 +85,8 @@ class Chunks:
         self.put(copy, replace(chunk, version=version, cut=cut, cut_version=cut_version))
         self.put(handle, replace(chunk, cut=NO_CUT))
         self.map.put(chunk.inode, chunk.index, copy)
+        if self._totals.version >= BACK_REFERENCES:
+            self._drop_lower_note(chunk.inode, chunk.index, copy)
         return self._unused([handle])
 
     def handle_at(self, inode: int, index: int) -> int:
@@ -96,7 +107,7 @@ class Chunks:
         for index, handle in self.of_file(inode, first):
             if index >= first + count:
                 break
-            chunk = self.record(handle)
+            chunk = self._stored(handle)
             assert chunk is not None, f"chunk {handle} of inode {inode} has no record"
             found.append(FileChunk(index, handle, chunk.version, chunk.cut, chunk.in_doubt))
         return found
@@ -158,7 +169,10 @@ class Chunks:
 
     @property
     def dropped_at_once(self) -> int:
-        """How many chunks, and notes of chunks, one entry may delete."""
+        """How many chunks, and notes of chunks, one entry may delete. Preserving a chunk for a
+        snapshot takes more time than deleting it."""
+        if self._totals.migrated_index and self._kv.list.living:
+            return -(-CHUNKS_DROPPED_MAX // 2)
         in_pieces = self._totals.version >= BOUNDED_DELETION
         return CHUNKS_DROPPED_MAX if in_pieces else INDEX_END
 
@@ -207,20 +221,17 @@ class Chunks:
     def sweep_snapshots(self, most: int) -> list[int]:
         """Delete up to ``most`` records that only removed snapshots needed. The answer has the
         handles of chunks among them."""
-        unpinned, _ = self._kv.sweep(most)
-        return self._unused(handle for handle in unpinned if not self._is_mapped(handle))
+        return self._unused(
+            handle for handle in self._kv.sweep(most) if not self._is_mapped(handle)
+        )
 
     def _is_mapped(self, handle: int) -> bool:
         """Whether a file has the chunk, or had it, and ``sweep`` is still to delete it."""
-        packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
-        if packed is None:
-            return True
-        chunk = ChunkRecord(*unpack(packed))
-        waiting = (
-            self.map.all_detached(chunk.inode) if self.map.has_generations(chunk.inode) else ()
-        )
-        return self.is_in_file(handle, chunk) or any(
-            handle == found for part in waiting for _, found in self.map.chunks_in(part)
+        chunk = self._stored(handle)
+        return (
+            chunk is None
+            or self.is_in_file(handle, chunk)
+            or self.map.detached_key(chunk.inode, chunk.index, handle) is not None
         )
 
     def _unused(self, handles: Iterable[int]) -> list[int]:
@@ -273,11 +284,15 @@ class Chunks:
         for key, packed in self._kv.scan(keys.DROPPED):
             yield keys.first_number(key), keys.last_number(key), unpack(packed)
 
+    def _stored(self, handle: int) -> ChunkRecord | None:
+        packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
+        return None if packed is None else ChunkRecord(*unpack(packed))
+
     def _is_detached(self, handle: int, chunk: ChunkRecord) -> bool:
         return (
             self.map.has_generations(chunk.inode)
             and not self.is_in_file(handle, chunk)
-            and not self._kv.is_pinned(handle)
+            and not self.is_held(handle, chunk)
         )
 
     def _detach(self, inode: Inode, indexes: range) -> None:
@@ -301,6 +316,10 @@ class Chunks:
         highest = max(handle, self._noted_at(inode, index))
         self._kv.put(keys.paired(keys.DROPPED, inode, index), pack(highest))
 
+    def _drop_lower_note(self, inode: int, index: int, handle: int) -> None:
+        if self._noted_at(inode, index) < handle:
+            self._kv.delete(keys.paired(keys.DROPPED, inode, index))
+
     def _drop_notes(self, inode: int, most: int) -> int:
         notes = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, inode)), most))
         for key, _ in notes:
@@ -309,8 +328,7 @@ class Chunks:
 
     def _enter(self, inode: Inode, index: int, handle: int) -> None:
         self.map.put(inode.number, index, handle)
-        if self._noted_at(inode.number, index) < handle:
-            self._kv.delete(keys.paired(keys.DROPPED, inode.number, index))
+        self._drop_lower_note(inode.number, index, handle)
         inode.chunks += 1
         self._totals.chunks += 1
 

@@ -118,7 +118,7 @@ class WithSnapshots:
             self.cluster.do(Reap([]))
         assert check(self.cluster.state) == []
         tables = self.cluster.state.tables
-        for prefix in (keys.SNAPSHOT, keys.KEPT, keys.PINNED):
+        for prefix in (keys.SNAPSHOT, keys.KEPT, keys.PINNED, keys.VERSION_INDEX, keys.CHARGE):
             assert not [*tables.kv.scan(prefix)]
         assert all(tables.chunks.is_in_file(*one) for one in tables.chunks.all())
 
@@ -360,4 +360,4 @@ def test_files_that_come_and_go_between_snapshots_take_no_room(cluster):
         file = cluster.file(b"%d" % number)
         cluster.do(meta.Unlink(1, b"%d" % number))
         cluster.do(Reap([file]))
-    assert len([*cluster.state.tables.history.kept()]) == 1, "their directory"
+    assert len([*cluster.state.tables.history.versions.all()]) == 1, "their directory"

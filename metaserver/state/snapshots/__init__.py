@@ -1,0 +1,1 @@
+"""The storage of snapshots: the parts of ``history.py``."""

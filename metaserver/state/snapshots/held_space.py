@@ -1,0 +1,85 @@
+"""The space that is accounted to each snapshot: see ``SnapshotUsage``.
+
+Each preserved chunk and inline content has a *charge*, a record of its length. The sums of the
+charges are stored for each snapshot and for the cluster.
+"""
+
+from collections.abc import Iterator
+
+from ....fs.codec import pack, unpack
+from ....fs.replicated_limits import CHUNK_BYTES
+from .. import keys
+from ..kv import KeyValue
+from ..tables.chunk_map import END
+from ..tables.counters import Counters
+from .preserved import Version
+from .reach import Reach
+
+TOTAL = 0
+"""In place of an epoch: all snapshots."""
+
+
+class HeldSpace:
+    """The charges and their sums, from the end of the migration to cluster version 3 on."""
+
+    def __init__(self, kv: KeyValue, reach: Reach) -> None:
+        self._kv = kv
+        self._reach = reach
+        self.counters = Counters(kv, 1)
+
+    def of(self, epoch: int) -> int:
+        """The bytes that are accounted to a snapshot, or the TOTAL."""
+        return self.counters.get(keys.numbered(keys.HELD_BYTES, epoch))[0]
+
+    def length_of(self, handle: int) -> int:
+        """The length with which a chunk is charged; 0: it is not."""
+        charges = self._kv.scan(keys.numbered(keys.CHARGE, handle))
+        return max((int(unpack(packed)) for _, packed in charges), default=0)
+
+    def charge(self, version: Version) -> None:
+        """Account for a version, unless it has no data or is charged already."""
+        key = charge_key(version)
+        if key is not None and self._kv.get(key) is None:
+            length = self._length(version)
+            self._kv.put(key, pack(length))
+            self._add(version.epoch, length)
+
+    def release(self, version: Version) -> None:
+        """Delete the charge of a version, if it has one."""
+        key = charge_key(version)
+        if key is not None and (packed := self._kv.get(key)) is not None:
+            self._kv.delete(key)
+            self._add(version.epoch, -unpack(packed))
+
+    def charges(self) -> Iterator[tuple[int, int]]:
+        """(epoch, length) of every charge."""
+        for key, packed in self._kv.scan(keys.CHARGE):
+            yield keys.last_number(key), unpack(packed)
+
+    def sums(self) -> dict[int, int]:
+        """The stored sums, by epoch."""
+        epochs = [keys.last_number(key) for key, _ in self._kv.scan(keys.HELD_BYTES)]
+        return {epoch: self.of(epoch) for epoch in epochs}
+
+    def _add(self, epoch: int, length: int) -> None:
+        for one in (epoch, TOTAL):
+            self.counters.add(keys.numbered(keys.HELD_BYTES, one), (length,))
+
+    def _length(self, version: Version) -> int:
+        """A chunk behind the end of its file, which version 2 may have preserved, counts whole."""
+        if version.key[:1] == keys.INLINE:
+            return len(version.value or b"")
+        inode = self._reach.inode_at(keys.first_number(version.key), version.epoch)
+        rest = (
+            0 if inode is None else inode.size - keys.last_number(version.key) % END * CHUNK_BYTES
+        )
+        return rest if 0 < rest < CHUNK_BYTES else CHUNK_BYTES
+
+
+def charge_key(version: Version) -> bytes | None:
+    """The key of the charge of a version; None: it has no data."""
+    table = version.key[:1]
+    if version.value is None or table not in (keys.MAP, keys.INLINE):
+        return None
+    handle = unpack(version.value) if table == keys.MAP else 0
+    return keys.tripled(keys.CHARGE, handle, keys.first_number(version.key), version.epoch)

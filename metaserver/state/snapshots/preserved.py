@@ -1,0 +1,204 @@
+"""Preserved versions of records, by snapshot and by key.
+
+A version is stored under the epoch of a snapshot. A snapshot reads the first version at its own
+epoch or a later one, and otherwise the present record.
+
+After the migration to cluster version 3 an index has the epochs of each key, so one seek finds that
+version. Versions from before the migration enter the index in the background. Until then their
+snapshots, which are at most SNAPSHOTS_MAX_UNMIGRATED, are visited one by one.
+"""
+
+import heapq
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from .. import keys
+from ..kv import KeyValue
+from ..records import Totals
+from .snapshot_list import SnapshotList
+
+_PREFIX_BYTES = len(keys.numbered(keys.KEPT, 0))
+_SEPARATOR = b"\0"
+"""No name contains it, so the index has the order of the keys."""
+_SUFFIX_BYTES = len(keys.numbered(_SEPARATOR, 0))
+_ABSENT = b""
+_THERE = b"\1"
+_COMPLETE = b"\xff"
+"""The cursor of the background pass, behind all versions."""
+_MERGED_MAX = 8
+"""With so few later snapshots, a scan of each one is faster than the index."""
+_SKIPPED_MAX = 4
+"""After so many useless index rows of one key, a seek is faster."""
+
+
+class Version(NamedTuple):
+    """What a record was at a snapshot. ``value`` None: there was no such record."""
+
+    key: bytes
+    epoch: int
+    value: bytes | None
+
+
+class Versions:
+    """All preserved versions."""
+
+    def __init__(self, kv: KeyValue, snapshots: SnapshotList, totals: Totals) -> None:
+        self._kv = kv
+        self._epochs = snapshots.epochs
+        self._totals = totals
+        self._cursor = kv.get(keys.INDEX_CURSOR) or b""
+
+    def put(self, version: Version) -> None:
+        """Add a version."""
+        key, epoch, value = version
+        self._kv.put(keys.kept(epoch, key), _ABSENT if value is None else _THERE + value)
+        if self._totals.migrated_index:
+            self._kv.put(*index_row(version))
+
+    def delete(self, key: bytes, epoch: int) -> None:
+        """Delete a version."""
+        self._kv.delete(keys.kept(epoch, key))
+        if self._totals.migrated_index:
+            self._kv.delete(_index_key(key, epoch))
+
+    # --- by key
+
+    def at(self, key: bytes, epoch: int) -> Version | None:
+        """The version that is stored under exactly this epoch."""
+        stored = self._kv.get(keys.kept(epoch, key))
+        return None if stored is None else Version(key, epoch, _value(stored))
+
+    def first(self, key: bytes, since: int, stop: int = keys.NUMBER_MAX) -> Version | None:
+        """The first version of a record with an epoch from ``since`` to ``stop - 1``."""
+        epochs = self._epochs
+        at, end = bisect_left(epochs, since), bisect_left(epochs, stop)
+        indexed = min(end, max(at + 1, self._unindexed))
+        for position in range(at, indexed):
+            if (version := self.at(key, epochs[position])) is not None:
+                return version
+        if indexed < end:
+            prefix = keys.VERSION_INDEX + key + _SEPARATOR
+            for row, _ in self._kv.scan(prefix, _index_key(key, epochs[indexed] - 1)):
+                epoch = keys.last_number(row)
+                return self.at(key, epoch) if epoch < stop else None
+        return None
+
+    def value_at(self, key: bytes, epoch: int) -> bytes | None:
+        """What a record was at a snapshot."""
+        version = self.first(key, epoch)
+        return self._kv.get(key) if version is None else version.value
+
+    def of_key(self, key: bytes) -> Iterator[Version]:
+        """All versions of a record, the oldest first."""
+        since = 0
+        while (version := self.first(key, since)) is not None:
+            yield version
+            since = version.epoch + 1
+
+    def indexed(self, prefix: bytes) -> Iterator[tuple[bytes, int, bool]]:
+        """Key, epoch, and whether the record existed, of the indexed versions with a prefix."""
+        for row, flag in self._kv.scan(keys.VERSION_INDEX + prefix):
+            yield row[1:-_SUFFIX_BYTES], keys.last_number(row), flag == _THERE
+
+    # --- by snapshot
+
+    def of_epoch(self, epoch: int, prefix: bytes = b"", after: bytes = b"") -> Iterator[Version]:
+        """The versions that are stored under an epoch, behind the key ``after``, by key."""
+        begin = keys.kept(epoch, after) if after else b""
+        for key, stored in self._kv.scan(keys.kept(epoch, prefix), begin):
+            yield Version(key[_PREFIX_BYTES:], epoch, _value(stored))
+
+    def all(self, after: bytes = b"") -> Iterator[Version]:
+        """All versions behind a stored key, by epoch and key."""
+        for key, stored in self._kv.scan(keys.KEPT, after):
+            yield Version(key[_PREFIX_BYTES:], keys.first_number(key), _value(stored))
+
+    def since(self, epoch: int, prefix: bytes, after: bytes, stop: bytes) -> Iterator[Version]:
+        """Versions from an epoch on, of the keys with a prefix between ``after`` and ``stop``, by
+        key and epoch. The first version of each key is among them."""
+        at = bisect_left(self._epochs, epoch)
+        if at < self._unindexed or len(self._epochs) - at <= _MERGED_MAX:
+            return self._merged(self._epochs[at:], prefix, after)
+        return self._from_index(epoch, len(self._epochs) - at, prefix, after, stop)
+
+    def _merged(self, epochs: Sequence[int], prefix: bytes, after: bytes) -> Iterator[Version]:
+        return heapq.merge(*(self.of_epoch(epoch, prefix, after) for epoch in epochs))
+
+    def _from_index(
+        self, epoch: int, later: int, prefix: bytes, after: bytes, stop: bytes
+    ) -> Iterator[Version]:
+        """The index also has keys that only older snapshots need. If these are too many, scanning
+        the ``later`` snapshots takes less time than skipping them."""
+        rows = self._kv.scan(keys.VERSION_INDEX + prefix, keys.VERSION_INDEX + after)
+        seen, skipped, patience = b"", 0, later * _MERGED_MAX
+        while (found := next(rows, None)) is not None:
+            row, flag = found
+            key = row[1:-_SUFFIX_BYTES]
+            if key >= stop:
+                return
+            if key > after and (at := keys.last_number(row)) >= epoch:
+                after = key
+                yield (flag == _THERE and self.at(key, at)) or Version(key, at, None)
+                continue
+            patience -= key > after
+            if patience < 0:
+                yield from self._merged(self._epochs[-later:], prefix, after)
+                return
+            seen, skipped = key, skipped + 1 if key == seen else 1
+            if skipped == _SKIPPED_MAX:
+                behind = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
+                rows, skipped = self._kv.scan(keys.VERSION_INDEX + prefix, behind), 0
+
+    # --- versions from before the migration
+
+    @property
+    def _unindexed(self) -> int:
+        """How many of the oldest snapshots may have versions that are not in the index."""
+        if not self._totals.migrated_index:
+            return len(self._epochs)
+        if self._cursor == _COMPLETE:
+            return 0
+        return bisect_left(self._epochs, self._totals.migrated_index)
+
+    @property
+    def is_indexing(self) -> bool:
+        """Whether ``index_older`` has work."""
+        return self._totals.migrated_index > 0 and self._unindexed > 0
+
+    def must_be_indexed(self, version: Version) -> bool:
+        """Whether a version is in the index for certain."""
+        migrated = self._totals.migrated_index
+        is_passed = keys.kept(version.epoch, version.key) <= self._cursor
+        return migrated > 0 and (version.epoch > migrated or is_passed)
+
+    def index_older(self, most: int) -> list[Version]:
+        """Index the next ``most`` versions from before the migration, and return them."""
+        versions = islice(self.all(self._cursor), most)
+        older = [one for one in versions if one.epoch < self._totals.migrated_index]
+        for version in older:
+            self._kv.put(*index_row(version))
+        is_last = len(older) < most
+        self._cursor = _COMPLETE if is_last else keys.kept(older[-1].epoch, older[-1].key)
+        self._kv.put(keys.INDEX_CURSOR, self._cursor)
+        return older
+
+    def forget_cursor(self) -> None:
+        """Delete the cursor once no snapshot from before the migration is left."""
+        if self._cursor and not bisect_left(self._epochs, self._totals.migrated_index):
+            self._cursor = b""
+            self._kv.delete(keys.INDEX_CURSOR)
+
+
+def index_row(version: Version) -> tuple[bytes, bytes]:
+    """The key and the value of a version in the index."""
+    return _index_key(version.key, version.epoch), _ABSENT if version.value is None else _THERE
+
+
+def _index_key(key: bytes, epoch: int) -> bytes:
+    return keys.VERSION_INDEX + key + keys.numbered(_SEPARATOR, epoch)
+
+
+def _value(stored: bytes) -> bytes | None:
+    return None if stored == _ABSENT else stored[1:]

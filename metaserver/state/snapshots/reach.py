@@ -1,0 +1,177 @@
+"""Which snapshots contain an inode, and so need its data.
+
+A snapshot *reaches* an inode if, at its epoch, a chain of names led from its directory to the
+inode. The past never changes, so neither does this. The search follows the back references upwards.
+Each one was valid for a range of epochs, so the cost depends on the depth and on the renames, and
+not on the number of snapshots.
+
+Every doubt is decided in favour of the data. A snapshot from before the migration has no back
+references, and reaches its whole volume. All snapshots of a volume reach an inode whose search has
+more than REACH_STEPS_MAX steps.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from ....fs.replicated_limits import REACH_STEPS_MAX
+from .. import keys
+from ..kv import KeyValue
+from ..records import Totals
+from ..tables.chunk_map import is_shown
+from ..tables.inode import Inode, decoded
+from .preserved import Version, Versions
+from .snapshot_list import SnapshotList, SnapshotRecord, newest_of
+
+_REMEMBERED_MAX = 4_096
+
+
+class _Stay(NamedTuple):
+    """An inode was in or below a directory at the epochs from ``first`` to ``last``."""
+
+    directory: int
+    first: int
+    last: int
+
+
+class Reach:
+    """Answers from the records alone; what it remembers only saves time."""
+
+    def __init__(
+        self, kv: KeyValue, snapshots: SnapshotList, versions: Versions, totals: Totals
+    ) -> None:
+        self._kv = kv
+        self._snapshots = snapshots
+        self._versions = versions
+        self._totals = totals
+        self._stays: dict[int, tuple[list[_Stay], int]] = {}
+        self._holders: dict[tuple[int, int], int] = {}
+        self._spans: dict[tuple[int, int], bytes | None] = {}
+        self._earlier_spans: dict[int, list[Version]] = {}
+
+    def forget(self) -> None:
+        """Call this when snapshots, back references or spans change."""
+        self._stays.clear()
+        self._holders.clear()
+        self._spans.clear()
+        self._earlier_spans.clear()
+
+    def reaches(self, snapshot: SnapshotRecord, inode: Inode) -> bool:
+        """Whether a snapshot has an inode, which is given as it was then. The root of another
+        volume is reached if it was mounted in the snapshot; its contents are not."""
+        if inode.volume != snapshot.volume:
+            above = (
+                self.inode_at(inode.mounted_in, snapshot.epoch) if inode.is_mount_point else None
+            )
+            if above is None or above.volume != snapshot.volume:
+                return False
+            inode = above
+        if not 0 < self._totals.migrated_index < snapshot.epoch:
+            return True
+        stays = self._above(inode.number, snapshot.epoch, snapshot.epoch)
+        return any(stay is None or stay.directory == snapshot.directory for stay in stays)
+
+    def holder(self, key: bytes, until: int) -> int:
+        """The epoch of the newest living snapshot up to ``until`` that can read this record of the
+        chunk map or of inline data; 0: none can."""
+        number = keys.first_number(key)
+        epoch = newest_of(self._snapshots.living, until)
+        if key[:1] != keys.MAP:
+            return self._newest_reaching(number, epoch)
+        place = keys.last_number(key)
+        found = self._newest_reaching(number, self._last_showing(number, place, epoch))
+        # A place is part of its file for one unbroken range of epochs, which may begin later.
+        return found if found and is_shown(self._spans_at(number, found), place) else 0
+
+    def inode_at(self, number: int, epoch: int) -> Inode | None:
+        """An inode as it was at a snapshot."""
+        packed = self._versions.value_at(keys.numbered(keys.INODE, number), epoch)
+        return None if packed is None else decoded(packed)
+
+    def _last_showing(self, number: int, place: int, epoch: int) -> int:
+        """The newest living snapshot up to ``epoch`` at which a place was part of the file. The
+        records of detached chunks are deleted later, and newer snapshots do not read them."""
+        if not epoch or is_shown(self._spans_at(number, epoch), place):
+            return epoch
+        if number not in self._earlier_spans:
+            self._make_room()
+            key = keys.numbered(keys.SPANS, number)
+            self._earlier_spans[number] = list(self._versions.of_key(key))
+        earlier = (one for one in self._earlier_spans[number] if one.epoch < epoch)
+        last = max((one.epoch for one in earlier if is_shown(one.value, place)), default=0)
+        return newest_of(self._snapshots.living, last)
+
+    def _spans_at(self, number: int, epoch: int) -> bytes | None:
+        if (number, epoch) not in self._spans:
+            self._make_room()
+            key = keys.numbered(keys.SPANS, number)
+            self._spans[number, epoch] = self._versions.value_at(key, epoch)
+        return self._spans[number, epoch]
+
+    def _newest_reaching(self, number: int, epoch: int) -> int:
+        if epoch and (number, epoch) not in self._holders:
+            self._make_room()
+            self._holders[number, epoch] = self._search(number, epoch)
+        return self._holders.get((number, epoch), 0)
+
+    def _search(self, number: int, epoch: int) -> int:
+        inode = self.inode_at(number, epoch)
+        if inode is None:
+            return 0  # it was created later, or its data was deleted earlier
+        in_volume = self._snapshots.of_volume(inode.volume)
+        newest, migrated = newest_of(in_volume, epoch), self._totals.migrated_index
+        if 0 < migrated < newest:
+            found = 0
+            for stay in self._above(number, migrated, newest):
+                if stay is None:
+                    return newest
+                own = newest_of(self._snapshots.of_directory(stay.directory), stay.last)
+                if own >= stay.first and self._snapshots.at(own).volume == inode.volume:
+                    found = max(found, own)
+                if found == newest:
+                    break
+            if found:
+                return found
+            newest = newest_of(in_volume, migrated)
+        return newest if newest and self.inode_at(number, newest) else 0
+
+    def _above(self, number: int, first: int, last: int) -> Iterator[_Stay | None]:
+        """The inode itself and all its ancestors in a range of epochs. None: there are too many."""
+        waiting, steps = [_Stay(number, first, last)], 0
+        while waiting:
+            below = waiting.pop()
+            yield below
+            stays, cost = self._stays_of(below.directory)
+            steps += cost
+            if steps > REACH_STEPS_MAX:
+                yield None
+                return
+            for directory, since, until in stays:
+                if since <= below.last and until >= below.first:
+                    waiting.append(
+                        _Stay(directory, max(since, below.first), min(until, below.last))
+                    )
+
+    def _stays_of(self, number: int) -> tuple[list[_Stay], int]:
+        """The directories in which an inode has had a name, and the number of records for that."""
+        if number in self._stays:
+            return self._stays[number]
+        prefix = keys.numbered(keys.BACK_REFERENCE, number)
+        rows = list(islice(self._versions.indexed(prefix), REACH_STEPS_MAX + 1))
+        present = islice(self._kv.scan(prefix), REACH_STEPS_MAX + 1)
+        rows += [(key, keys.NUMBER_MAX, True) for key, _ in present]
+        stays: list[_Stay] = []
+        changed: dict[bytes, int] = {}
+        for key, epoch, exists in rows:
+            if exists:
+                stays.append(
+                    _Stay(int.from_bytes(key[9:17], "big"), changed.get(key, 0) + 1, epoch)
+                )
+            changed[key] = epoch
+        self._make_room()
+        self._stays[number] = stays, len(rows)
+        return self._stays[number]
+
+    def _make_room(self) -> None:
+        if len(self._stays) + len(self._holders) + len(self._spans) > _REMEMBERED_MAX:
+            self.forget()
