@@ -17,7 +17,8 @@ from ..state.machine import State
 from .open_files import OpenFiles
 from .promises import Promises
 
-REAPED_AT_ONCE = 400
+REAPED_AT_ONCE = 100
+"""With snapshots, each inode takes about 0.15 ms of CPU."""
 LOOK_MS = 1_000
 """How often to look for such leftovers."""
 RETRY_MS = 1_000

@@ -90,7 +90,14 @@ def _publication(state: State, request: meta.Publish) -> Inodes:
 
 def _xattr(state: State, request: meta.SetXattr | meta.RemoveXattr) -> Inodes:
     """The caching mode of a directory also matters to clients that know only its name."""
-    return _root(state, request.inode) if request.name == MODE_XATTR else (request.inode,)
+    return _root(state, request.inode) if request.name == MODE_XATTR else _permitted(state, request)
+
+
+def _permitted(state: State, request: Any) -> Inodes:
+    """``.snapshots`` has the owner and the permissions of its directory."""
+    if request.inode in state.tables.history.directories:
+        return (request.inode, inode_in(DIRECTORY, request.inode))
+    return (request.inode,)
 
 
 def _removal(state: State, request: meta.Unlink | meta.RemoveDirectory) -> Inodes:
@@ -150,10 +157,8 @@ def _snapshot(state: State, request: Any) -> Inodes:
 
 def snapshot_inodes(state: State, change: snapshots.RemoveSnapshot) -> range:
     """The numbers of everything in a snapshot. Another one may get them later."""
-    for one in state.tables.history.snapshots:
-        if (one.directory, one.name) == (change.directory, change.name):
-            return range(inode_in(one.number, 0), inode_in(one.number + 1, 0))
-    return range(0)
+    one = state.tables.history.list.named(change.directory, change.name)
+    return range(0) if one is None else range(inode_in(one.number, 0), inode_in(one.number + 1, 0))
 
 
 def _mount(state: State, request: volumes.MountVolume) -> Inodes:
@@ -189,7 +194,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.Rename: _rename,
     trash.Restore: _restoration,
     trash.RestoreEntries: _restored_entries,
-    meta.SetAttributes: _inode,
+    meta.SetAttributes: _permitted,
     meta.SetXattr: _xattr,
     meta.RemoveXattr: _xattr,
     meta.Commit: _inode,

@@ -22,6 +22,8 @@ from .records import SlotRecord
 from .tables.catalog import Tables
 from .tables.sessions import cacheable
 
+_PAST_STATES_MAX = 64
+
 
 class State(Queries):
     """Everything that the cluster has agreed on. ``Queries`` has the methods that read it."""
@@ -59,7 +61,8 @@ class State(Queries):
         """The state as it was at a snapshot: only its files and their names. Read only."""
         history = self.tables.history
         if snapshot.epoch not in self._past:
-            self._past = {one: self._past[one] for one in history.epochs if one in self._past}
+            if len(self._past) == _PAST_STATES_MAX:
+                del self._past[next(iter(self._past))]
             self._past[snapshot.epoch] = State(Past(self.tables.kv, history, snapshot.epoch))
         return self._past[snapshot.epoch]
 

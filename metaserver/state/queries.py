@@ -178,9 +178,7 @@ class Queries:
     def has_leftovers(self) -> bool:
         """Whether there are chunks to delete that were cut off, or records of removed snapshots."""
         tables = self.tables
-        return (
-            tables.chunks.has_detached() or tables.history.has_removed or tables.trash.has_removed
-        )
+        return tables.chunks.has_detached() or tables.history.has_work or tables.trash.has_removed
 
     def has_no_name(self, inode: int) -> bool:
         """Whether an inode lost its last name. It may be in the trash."""
@@ -255,14 +253,17 @@ class Queries:
 
     def length_of_chunk(self, handle: int) -> int:
         """How many bytes of its file are in a chunk, holes included; 0 when it is gone. If only
-        snapshots have it, the largest size counts that the file has had in one."""
+        snapshots have it, the length counts with which it is accounted to them."""
         chunk = self.tables.chunks.record(handle)
         if chunk is None:
             return 0
         versions = [self.tables.inodes.get(chunk.inode)]
         if not self.tables.chunks.is_in_file(handle, chunk):
-            key = keys.numbered(keys.INODE, chunk.inode)
-            versions += map(decoded, self.tables.history.earlier(key))
+            history = self.tables.history
+            if length := history.space.length_of(handle):
+                return length
+            earlier = history.versions.of_key(keys.numbered(keys.INODE, chunk.inode))
+            versions += [decoded(one.value) for one in earlier if one.value]
         size = max((one.size for one in versions if one is not None), default=0)
         return max(0, min(size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
 

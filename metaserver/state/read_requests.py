@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...fs.codec import Buffer
-from ...fs.messages import access, locks, meta, names, snapshots, volumes
+from ...fs.messages import access, locks, meta, names, snapshot_usage, snapshots, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot
@@ -14,6 +14,7 @@ from .operations.access import check_secured
 from .snapshot_changes import list_changes
 from .snapshot_reads import (
     is_snapshots,
+    list_snapshot_usage,
     list_snapshots,
     look_up_snapshots,
     read_snapshot,
@@ -139,5 +140,8 @@ READS: dict[type[Request[Any]], Callable[[State, Any], Answer]] = {
     volumes.ListVolumes: _list_volumes,
     access.ListAccess: _list_access,
     snapshots.ListSnapshots: lambda state, request: Answer(list_snapshots(state, request)),
+    snapshot_usage.ListSnapshotUsage: lambda state, request: Answer(
+        list_snapshot_usage(state, request)
+    ),
     snapshots.ListChanges: lambda state, request: Answer(list_changes(state, request)),
 }

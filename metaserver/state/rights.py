@@ -104,9 +104,8 @@ class Rights:
         where, number = split(number) if is_in_snapshot(number) else (DIRECTORY, number)
         if where in (DIRECTORY, TRASH):
             return _stored(tables.kv, number)
-        for snapshot in tables.history.snapshots:
-            if snapshot.number == where:
-                return _stored(Past(tables.kv, tables.history, snapshot.epoch), number)
+        if (snapshot := tables.history.list.numbered(where)) is not None:
+            return _stored(Past(tables.kv, tables.history, snapshot.epoch), number)
         found = tables.trash.bins.numbered(where)
         if found is None:
             return None, None

@@ -105,9 +105,7 @@ def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Per
         if not volume.removed:
             volume.removed = True
             tables.volumes.put(volume)
-            for snapshot in tables.history.snapshots:
-                if snapshot.volume == volume.root:
-                    tables.history.end(snapshot)
+            tables.history.end_all(volume.root)
             tables.trash.remove_volume(volume.root)
         if root is not None and root.links:
             if root.mounted_in:

@@ -37,7 +37,7 @@ class Tables:
         self.kv = kv
         self.totals = _totals_in(packed)
         self.volumes = Volumes(kv, self.totals)
-        self.history = history = History(kv)
+        self.history = history = History(kv, self.totals)
         self.back_references = BackReferences(history)
         self.sizes = TreeSizes(kv, self.back_references)
         self.owners = OwnerUsage(kv)
@@ -60,6 +60,7 @@ class Tables:
         """Write the totals and the buffered counters, at the end of each entry."""
         self.sizes.counters.flush()
         self.owners.counters.flush()
+        self.history.end_entry()
         totals = self.totals
         fields = msgspec.structs.astuple(totals)
         self.kv.put(keys.TOTALS, pack(fields[: _FIELDS.get(totals.version)]))
