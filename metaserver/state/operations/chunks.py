@@ -39,10 +39,10 @@ def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
     chunk = tables.chunks.record(request.handle)
 
     def perform(context: Context) -> Message:
-        if chunk is not None:
-            inode = tables.inodes.require(chunk.inode)
-            if inode.size // CHUNK_BYTES == chunk.index:
-                tables.chunks.note_cut(inode.number, inode.size)
+        # A snapshot may hold the chunk of a file that was deleted since the proposal.
+        inode = None if chunk is None else tables.inodes.get(chunk.inode)
+        if chunk is not None and inode is not None and inode.size // CHUNK_BYTES == chunk.index:
+            tables.chunks.note_cut(inode.number, inode.size)
         return Done()
 
     return perform
