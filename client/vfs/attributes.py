@@ -83,6 +83,7 @@ class InodeAttributes:
 
         def learn(reply: Node) -> Known:
             self._metadata.absorb(reply.attributes, own=True)
+            self._metadata.permissions_changed(reply.attributes)
             if new.mode is not None:
                 self._metadata.forget_xattr(inode, acl.ACCESS)
             if kills or new.uid is not None or new.gid is not None:

@@ -33,7 +33,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.promises import Contents
 from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
+from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, is_in_trash
 from ..cache.atimes import Readings
 from ..cache.attributes import AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
@@ -379,6 +379,13 @@ class Metadata:
             if file is not None and not file.has_deferred:  # they are sent with their base version
                 file.invalidate()
             self._kernel.invalidate_attributes(inode)
+
+    def permissions_changed(self, attributes: Attributes) -> None:
+        """This mount may have changed the owner, mode or ACL of an inode. ``.snapshots`` has those
+        of its directory, and the servers recall nothing from the mount that makes a change."""
+        hidden = inode_in(DIRECTORY, attributes.inode)
+        if attributes.kind is Kind.DIRECTORY and self.attributes.peek(hidden) is not None:
+            self.forget([hidden])
 
     def failed_in(self, directory: int, error: TideError) -> None:
         """A request about a name in a directory failed. If the directory was removed it is empty,

@@ -90,6 +90,7 @@ class ExtendedAttributes:
             if name in acl.NAMES:
                 # The server does not store a list that says no more than the mode.
                 self._metadata.forget_xattr(inode, name)
+                self._metadata.permissions_changed(reply.attributes)
             else:
                 self.keep(inode, reply.attributes.change, name, value)
 
@@ -103,6 +104,7 @@ class ExtendedAttributes:
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, own=True)
+            self._metadata.permissions_changed(reply.attributes)
             self.keep(inode, reply.attributes.change, name, None)
 
         return self._local_changes.change(inode, RemoveXattr(inode, name), learn)
