@@ -16,6 +16,7 @@ from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.snapshot_usage import ListSnapshotUsage
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
+from tidefs.fs.messages.trash import Restore
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.snapshot_inodes import inode_in, is_in_snapshot, split
 from tidefs.metaserver.state import keys
@@ -66,6 +67,8 @@ class Model:
         self.do(SetTrash(0, 0))
         self.handles = count(self.do(ReserveHandles(1 << 20)).first)
         volume = self.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
+        self.do(SetTrash(volume, 10**6))
+        self.volume = volume
         self.directories, self.files = [1, volume], []
         for action in [self.make_directory] * 5 + [self.create] * 6:
             action()
@@ -90,6 +93,7 @@ class Model:
             self.create: 3, self.make_directory: 1, self.write: 12, self.truncate: 3,
             self.punch: 1, self.publish: 3, self.link: 3, self.unlink: 3, self.rename: 6,
             self.remove_directory: 1, self.snapshot: 5, self.remove_snapshot: 3, self.background: 5,
+            self.restore: 2,
         }  # fmt: skip
         for step in range(steps):
             self.random.choices([*weights], [*weights.values()])[0]()
@@ -105,9 +109,10 @@ class Model:
 
     def file(self):
         self.files = [one for one in self.files if self.exists(one)]
-        while not self.files:
+        is_trashed = self.state.tables.inodes.is_trashed
+        while not (usable := [one for one in self.files if not is_trashed(one)]):
             self.create()
-        return self.random.choice(self.files)
+        return self.random.choice(usable)
 
     def exists(self, inode):
         return self.state.tables.inodes.get(inode) is not None
@@ -195,6 +200,18 @@ class Model:
         else:
             self.do(meta.Rename(*self.used_name(), *self.free_name(), 0))
 
+    def restore(self):
+        """Some file from the trash, which only the second volume has."""
+        if not self.state.totals.migrated_index:
+            return
+        parent, name, number = self.volume, b".trash", 0
+        if code_of(self.ask, meta.Lookup(parent, name)) is None:
+            number = self.ask(meta.Lookup(parent, name)).message.attributes.inode
+        while number and code_of(self.listing, number) is None and self.listing(number):
+            parent, (name, number) = number, self.random.choice(self.listing(number))
+        if number and code_of(self.listing, number) is not None:
+            self.do(Restore(parent, name, *self.free_name(), 0))
+
     def snapshot(self):
         directory = self.directory()
         if made := self.do(CreateSnapshot(directory, b"%d" % next(self.stamps))):
@@ -263,7 +280,8 @@ class Model:
     def verify_all(self):
         for number in self.snapshots:
             self.verify(number)
-        assert check(self.state) == []
+        findings = check(self.state)
+        assert not findings, findings
 
     def verify_space(self):
         """Once the background work is done, exactly that is held which snapshots contain."""
