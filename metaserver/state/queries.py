@@ -200,6 +200,8 @@ class Queries:
 
     def handles_of(self, inode: int) -> list[int]:
         """All chunks of an inode, by index. The inode may be gone."""
+        if inode < 1:  # a log of release 0.2 may name any number as overwritten
+            return []
         return [handle for _, handle in self.tables.chunks.of_file(inode)]
 
     def is_preallocated(self, inode: int) -> bool:

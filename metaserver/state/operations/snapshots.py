@@ -86,6 +86,8 @@ def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perfo
     is_kept = request.hourly or request.daily
     if is_kept:
         tables.inodes.living_directory(request.directory)
+    elif request.directory < 0:
+        raise TideError(Code.STALE_HANDLE, f"inode {request.directory}")
 
     def perform(context: Context) -> Message:
         key = keys.numbered(keys.SCHEDULE, request.directory)

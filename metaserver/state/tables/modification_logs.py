@@ -133,6 +133,8 @@ class ModificationLogs:
 
     def drop(self, number: int) -> None:
         """Delete a log. Nothing happens when it has ended already."""
+        if not 0 < number <= keys.NUMBER_MAX:
+            return
         summaries = self._summaries
         self._kv.delete(keys.numbered(keys.MODLOG, number))
         at = bisect_left(summaries, number, key=_number_of)

@@ -131,4 +131,4 @@ class Volumes:
 
     def _is_known(self, number: int) -> bool:
         """Whether a volume has a record."""
-        return self._kv.get(keys.numbered(keys.VOLUME, number)) is not None
+        return number >= 0 and self._kv.get(keys.numbered(keys.VOLUME, number)) is not None
