@@ -6,7 +6,8 @@ with a key that the metaservers share with the chunkservers: BLAKE2 with a key (
 tokens of HDFS. It is valid until the keys are changed.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from enum import Enum
 from hashlib import blake2b
 from hmac import compare_digest
 
@@ -16,16 +17,27 @@ CAPABILITY_BYTES = 16
 KEY_BYTES = 32
 
 
-def capability(key: bytes, handle: int, *, write: bool) -> bytes:
-    """The one for a chunk. One to write also lets its holder read."""
-    return blake2b(pack((handle, write)), key=key, digest_size=CAPABILITY_BYTES).digest()
+class Right(Enum):
+    """What a capability allows. The values are part of the code."""
+
+    READ = False
+    READ_WRITE = True
+    WRITE_ONLY = 2
+    """For a client that may not read the file. Chunkservers of release 0.2 refuse it."""
 
 
-def allows(shown: bytes, keys: Iterable[bytes], handle: int, *, write: bool) -> bool:
-    """Whether a capability that a client has shown is one of these keys for this chunk."""
-    rights = (True,) if write else (False, True)
+TO_READ = (Right.READ, Right.READ_WRITE)
+TO_WRITE = (Right.READ_WRITE, Right.WRITE_ONLY)
+TO_SYNC = (*TO_WRITE, Right.READ)
+
+
+def capability(key: bytes, handle: int, right: Right) -> bytes:
+    """The capability for a chunk."""
+    return blake2b(pack((handle, right.value)), key=key, digest_size=CAPABILITY_BYTES).digest()
+
+
+def allows(shown: bytes, keys: Iterable[bytes], handle: int, rights: Sequence[Right]) -> bool:
+    """Whether a client has shown a capability of one of the keys, with one of the rights."""
     return any(
-        compare_digest(shown, capability(key, handle, write=right))
-        for key in keys
-        for right in rights
+        compare_digest(shown, capability(key, handle, right)) for key in keys for right in rights
     )

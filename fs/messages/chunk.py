@@ -105,7 +105,8 @@ class CloneChunk(Request[Cloned]):
     The bytes come from the disk of this server if it is one of ``sources``, otherwise from another
     source. An existing chunk ``handle`` at ``version`` is replaced. The clone is on stable storage
     when this returns. Never send it twice at one version: a late one would undo later writes.
-    NO_CHUNK, STALE_VERSION and BAD_CHECKSUM are about the source.
+    NO_CHUNK and BAD_CHECKSUM are about the source. STALE_VERSION: the source is outdated,
+    ``handle`` has another version, or a snapshot was made since the grant.
     """
 
     handle: int
@@ -227,9 +228,11 @@ class Keys(Message):
 
 @method(0x0224)
 class SetKeys(Request[Done]):
-    """From now on only these count."""
+    """From now on only these count. Capabilities of the ``retired`` keys, which are from before a
+    snapshot, allow no write."""
 
     keys: Keys
+    retired: tuple[bytes, ...] = ()
 
 
 class ChunksRead(Message):
@@ -272,12 +275,13 @@ class SetWriteFloor(Request[Done]):
 
 class Registered(Message):
     """The leader of ``term`` has registered this chunkserver, and may send requests to it.
-    ``floor``: see SetWriteFloor."""
+    ``floor``: see SetWriteFloor. ``retired``: see SetKeys."""
 
     heartbeat_ms: int
     term: int
     keys: Keys | None = None
     floor: int = 0
+    retired: tuple[bytes, ...] = ()
 
 
 @method(0x0240)

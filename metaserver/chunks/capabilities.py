@@ -1,14 +1,15 @@
 """The keys of capabilities: made by each leader, and told to the chunkservers.
 
 They are changed every hour, and whenever a machine loses access: then all capabilities that were
-given out are void, and clients get new ones with the next layout.
+given out are void, and clients get new ones with the next layout. They are also retired before
+each snapshot: then the capabilities that were given out allow no write.
 """
 
 from collections.abc import Sequence
 
 import trio
 
-from ...fs.access.capabilities import KEY_BYTES, allows, capability
+from ...fs.access.capabilities import KEY_BYTES, TO_WRITE, Right, allows, capability
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
 from ...fs.messages.chunk import Keys, SetKeys
@@ -19,6 +20,8 @@ from ..state.machine import State
 from .connections import ChunkserverConnections
 
 CHANGED_EACH_S = 3_600
+RETIRED_MAX = 8
+"""A client whose capability is of an older key gets a new layout."""
 LOOK_AGAIN_S = 60
 """The time of day may be changed: so the end of an access is looked for at least that often."""
 
@@ -40,25 +43,35 @@ class Capabilities:
         self._changed = trio.Event()
         self.keys: Keys | None = None
         """For a chunkserver that registers."""
+        self.retired: tuple[bytes, ...] = ()
+        self._telling = trio.Lock()
         if state.authority() is not None:
             self._make_keys([])
 
-    def give(self, places: Sequence[ChunkPlace], *, write: bool) -> list[bytes]:
+    def give(self, places: Sequence[ChunkPlace], right: Right) -> list[bytes]:
         """One for each place."""
         if self.keys is None:
             return []
         key = self.keys.keys[0]
-        return [capability(key, place.handle, write=write) for place in places]
+        return [capability(key, place.handle, right) for place in places]
 
     def check(self, handle: int, shown: bytes) -> None:
         """NO_CAPABILITY, unless that is the one to write this chunk."""
-        if self.keys is not None and not allows(shown, self.keys.keys, handle, write=True):
+        if self.keys is None:
+            return
+        if not allows(shown, (*self.keys.keys, *self.retired), handle, TO_WRITE):
             raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
     def access_changed(self) -> None:
         """Some machine may have lost access: nothing that was given out counts any more."""
         self._make_keys([])
         self._changed.set()
+
+    async def end_writes(self) -> None:
+        """Retire the keys, on all chunkservers that stay connected."""
+        if self.keys is not None:
+            self._make_keys([], (*self.keys.keys, *self.retired)[:RETIRED_MAX])
+            await self._tell()
 
     async def run(self) -> None:
         """Change the keys in time, and tell them. For ever."""
@@ -80,7 +93,8 @@ class Capabilities:
             made_s = trio.current_time()
             await self._tell()
 
-    def _make_keys(self, still_valid: Sequence[bytes]) -> None:
+    def _make_keys(self, still_valid: Sequence[bytes], retired: tuple[bytes, ...] = ()) -> None:
+        self.retired = retired
         now_s = self._clock.wall_ns() // 10**9
         living = [one for one in self._state.accesses() if not 0 < one.until_s <= now_s]
         self.keys = Keys(
@@ -100,10 +114,11 @@ class Capabilities:
 
     async def _tell(self) -> None:
         """A chunkserver that does not answer registers again, and gets the keys with that."""
-        assert self.keys is not None
-        request = SetKeys(self.keys)
-        servers = self._connections.servers()
-        outcomes = await self._connections.call_all(servers, request, MEMBER_ANSWER_TIMEOUT_MS)
+        async with self._telling:  # older keys must not overtake newer ones
+            assert self.keys is not None
+            request = SetKeys(self.keys, self.retired)
+            servers = self._connections.servers()
+            outcomes = await self._connections.call_all(servers, request, MEMBER_ANSWER_TIMEOUT_MS)
         for server, outcome in outcomes.items():
             peer = self._connections.get(server)
             if isinstance(outcome, TideError) and peer:

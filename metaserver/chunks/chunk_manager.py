@@ -304,6 +304,8 @@ class ChunkManager:
                 Code.LAYOUT_CHANGED,
                 f"{name} was written at version {chunk.version:x}, and granted anew at {version:x}",
             )
+        if 0 < reservation.version < chunk.version:  # no replica would ever count
+            raise TideError(Code.INVALID, f"{name} was not granted at version {chunk.version:x}")
 
     def _granted_version(self, reservation: Reservation) -> int:
         """The version at which a reserved chunk is written now, as far as is known."""

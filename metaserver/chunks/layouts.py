@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ...fs.access.capabilities import Right
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
@@ -53,8 +54,11 @@ class Layouts:
         self._check_alive = check_alive
         self._frees_space = frees_space
 
-    def get(self, request: GetLayout, session: int) -> Answer | Awaitable[Answer]:
-        """See the request. A file that its client has not sent yet has no chunk."""
+    def get(
+        self, request: GetLayout, session: int, *, write_only: bool = False
+    ) -> Answer | Awaitable[Answer]:
+        """See the request. A file that its client has not sent yet has no chunk.
+        ``write_only``: the client may not read the file."""
         if not 0 < request.count <= LAYOUT_CHUNKS_MAX:
             raise TideError(
                 Code.INVALID,
@@ -64,13 +68,14 @@ class Layouts:
             if is_in_snapshot(request.inode):
                 raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
             draft = self._draft_to_write(request, session)
+            right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
-            draft = self._draft_to_read(request)
+            draft, right = self._draft_to_read(request), Right.READ
         if draft is None or draft.unready:
-            return self._get_slowly(request, session)
-        return self._answer(request, draft)
+            return self._get_slowly(request, session, right)
+        return self._answer(request, draft, right)
 
-    async def _get_slowly(self, request: GetLayout, session: int) -> Answer:
+    async def _get_slowly(self, request: GetLayout, session: int, right: Right) -> Answer:
         """After chunkservers have reported, and grants have been made."""
         await self._chunks.wait_settled()
         if not request.write:
@@ -79,7 +84,7 @@ class Layouts:
             draft = self._draft_to_write(request, session)
             assert draft is not None, "settled"
             if not draft.unready:
-                return self._answer(request, draft)
+                return self._answer(request, draft, right)
             for handle in draft.unready:
                 await self._chunks.grants.obtain(handle)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} is changed again and again")
@@ -101,7 +106,7 @@ class Layouts:
                 f"inode {request.inode}: chunk {draft.places[0].handle:016x} is on no chunkserver,"
                 " and all of them are up: its bytes are lost",
             )
-        return self._answer(request, draft)
+        return self._answer(request, draft, Right.READ)
 
     def _is_lost(self, place: ChunkPlace) -> bool:
         return not place.replicas and self._chunks.grants.is_lost(place.handle)
@@ -112,7 +117,7 @@ class Layouts:
         with contextlib.suppress(TideError):
             await self._chunks.grants.obtain(handle)
 
-    def _answer(self, request: GetLayout, draft: _Draft) -> Answer:
+    def _answer(self, request: GetLayout, draft: _Draft, right: Right) -> Answer:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
         inode = request.inode
         attributes = (
@@ -120,7 +125,7 @@ class Layouts:
             if is_preallocated
             else attributes_of(self._state, inode)
         )
-        capabilities = self._capabilities.give(draft.places, write=request.write)
+        capabilities = self._capabilities.give(draft.places, right)
         return Answer(Layout(attributes, draft.places, capabilities))
 
     # --- to read -----------------------------------------------------------------------------

@@ -84,7 +84,9 @@ class Leader:
             reservations_known=lambda: not self.sessions.grace_period.is_active,
         )
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
-        self.snapshots = SnapshotMaker(state, driver, clock, self.coherence, self.chunks)
+        self.snapshots = SnapshotMaker(
+            state, driver, clock, self.coherence, self.chunks, self.capabilities
+        )
         self.snapshot_keeper = SnapshotKeeper(
             state, driver, driver.group_clock, self.coherence, self.snapshots
         )

@@ -17,6 +17,7 @@ from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SESSION_LEASE_MS
 from ...fs.messages.chunk import SetWriteFloor
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.snapshots import CreateSnapshot, Snapshot
+from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
@@ -35,6 +36,7 @@ class SnapshotMaker:
         clock: PauseAwareClock,
         coherence: Coherence,
         chunks: ChunkManager,
+        capabilities: Capabilities,
     ) -> None:
         self._state = state
         self._driver = driver
@@ -42,6 +44,7 @@ class SnapshotMaker:
         self._began_ns = clock.now_ns()
         self._coherence = coherence
         self._chunks = chunks
+        self._capabilities = capabilities
 
     async def create(self, request: CreateSnapshot) -> Snapshot:
         """See the request."""
@@ -66,6 +69,7 @@ class SnapshotMaker:
         """None when it must be tried again: somebody has got an exclusive promise meanwhile, or a
         chunkserver is down."""
         with self._chunks.grants.paused() as floor:
+            await self._capabilities.end_writes()
             await self._set_floor(floor)
             if self._unreachable_for_s() or not self._coherence.is_free(pending):
                 return None

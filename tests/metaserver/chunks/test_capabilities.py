@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.fs.access.capabilities import allows
+from tidefs.fs.access.capabilities import TO_READ, Right, allows
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.hello import CHUNKSERVER
@@ -64,25 +64,25 @@ def make(nursery):
 
 
 def is_valid(given, keys):
-    return allows(given, keys.keys, PLACE.handle, write=False)
+    return allows(given, keys.keys, PLACE.handle, TO_READ)
 
 
 async def test_a_capability_outlives_one_change_of_keys(make, autojump_clock):
     capabilities, servers, _ = make(State())
     assert capabilities.keys.servers == [7]
-    (given,) = capabilities.give([PLACE], write=False)
+    (given,) = capabilities.give([PLACE], Right.READ)
     await trio.sleep(CHANGED_EACH_S * 1.5)
     (first,) = servers.told
     assert is_valid(given, first)
     await trio.sleep(CHANGED_EACH_S)
     assert not is_valid(given, servers.told[1])
-    assert is_valid(*capabilities.give([PLACE], write=False), capabilities.keys)
+    assert is_valid(*capabilities.give([PLACE], Right.READ), capabilities.keys)
 
 
 async def test_all_end_when_a_machine_loses_access(make, autojump_clock):
     state = State()
     capabilities, servers, _ = make(state)
-    (given,) = capabilities.give([PLACE], write=True)
+    (given,) = capabilities.give([PLACE], Right.READ_WRITE)
     state.machines.pop()
     capabilities.access_changed()
     await trio.sleep(1)
@@ -116,7 +116,7 @@ async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump
     state.secured = False
     capabilities, servers, _ = make(state)
     assert capabilities.keys is None
-    assert capabilities.give([PLACE], write=True) == []
+    assert capabilities.give([PLACE], Right.READ_WRITE) == []
     capabilities.check(PLACE.handle, b"")
     await trio.sleep(2 * CHANGED_EACH_S)
     assert servers.told == []
@@ -127,4 +127,4 @@ async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump
     with pytest.raises(TideError) as caught:
         capabilities.check(PLACE.handle, b"")
     assert caught.value.code is Code.NO_CAPABILITY
-    capabilities.check(PLACE.handle, *capabilities.give([PLACE], write=True))
+    capabilities.check(PLACE.handle, *capabilities.give([PLACE], Right.READ_WRITE))
