@@ -1,13 +1,17 @@
-"""Which chunks a client may use: those for which it shows a capability."""
+"""Which chunks a client may use: those for which it shows a capability.
+
+Before each snapshot the leader retires its keys. A capability of a retired key allows reading and
+syncing only. So no capability to write a chunk of a snapshot exists, at any version.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
-from ..fs.access.capabilities import allows
+from ..fs.access.capabilities import TO_READ, TO_SYNC, TO_WRITE, Right, allows
 from ..fs.errors import Code, TideError
 from ..fs.limits import SESSION_LEASE_MS
 from ..fs.messages.access import OWNER, Access
@@ -22,6 +26,7 @@ from ..fs.messages.chunk import (
 from ..fs.messages.hello import CLIENT
 from ..fs.ports.network import Speaker
 from ..fs.rpc.peer import Incoming
+from .write_floor import in_snapshot
 
 Handler = Callable[[Incoming], Awaitable[None] | None]
 
@@ -31,11 +36,12 @@ class CapabilityCheck:
 
     def __init__(self) -> None:
         self._keys: Keys | None = None
+        self._retired: Sequence[bytes] = ()
         self._heard_s = -math.inf
 
-    def told(self, keys: Keys | None) -> None:
+    def told(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
         """The keys of the leader, which has none while everybody may use the cluster."""
-        self._keys = keys
+        self._keys, self._retired = keys, retired
         self.still_valid()
 
     def still_valid(self) -> None:
@@ -69,15 +75,23 @@ class CapabilityCheck:
             if number == OWNER:
                 return  # the cluster is being closed
             raise TideError(Code.UNAVAILABLE, "this chunkserver has no keys of the leader yet")
-        if isinstance(request, ReadChunk | SyncChunk | LocateChunk):
-            _require(keys, request.capability, request.handle, write=False)
+        if isinstance(request, ReadChunk | LocateChunk):
+            self._require(keys, request.capability, request.handle, TO_READ)
+        elif isinstance(request, SyncChunk):
+            self._require(keys, request.capability, request.handle, TO_SYNC)
         elif isinstance(request, WriteChunk):
-            _require(keys, request.capability, request.handle, write=True)
+            self._require_write(keys, request)
         elif isinstance(request, CloneChunk):
-            _require(keys, request.capability, request.handle, write=True)
-            _require(keys, request.source_capability, request.source_handle, write=False)
+            self._require_write(keys, request)
+            self._require(keys, request.source_capability, request.source_handle, TO_READ)
+        else:
+            raise TideError(Code.WRONG_ROLE, f"no capability allows {type(request).__name__}")
 
+    def _require(self, keys: Keys, shown: bytes, handle: int, rights: Sequence[Right]) -> None:
+        if not allows(shown, (*keys.keys, *self._retired), handle, rights):
+            raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
-def _require(keys: Keys, shown: bytes, handle: int, *, write: bool) -> None:
-    if not allows(shown, keys.keys, handle, write=write):
-        raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
+    def _require_write(self, keys: Keys, request: WriteChunk | CloneChunk) -> None:
+        if not allows(request.capability, keys.keys, request.handle, TO_WRITE):
+            self._require(keys, request.capability, request.handle, TO_WRITE)
+            raise in_snapshot(request.handle, request.version)  # its key is retired

@@ -118,7 +118,7 @@ class Reporter:
             await self._floor.set(answer.floor)
             self._floor.heard()
         if self._capabilities is not None:
-            self._capabilities.told(answer.keys)
+            self._capabilities.told(answer.keys, answer.retired)
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 

@@ -3,6 +3,8 @@ chunkservers; versions, deletions and copies from the metaserver."""
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import trio
@@ -36,7 +38,7 @@ from ..fs.messages.hello import METASERVER
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
 from .leader_fence import TermFence
-from .replication.clone_chunk import clone_chunk
+from .replication.clone_chunk import Committing, clone_chunk
 from .replication.copy_chunk import copy_chunk
 from .replication.fetch_ahead import FetchedAhead
 from .replication.peers import PeerPool
@@ -83,6 +85,8 @@ class Service:
         self._copies = trio.CapacityLimiter(COPIES_MAX)
         self._ahead = FetchedAhead(store, peers, tasks)
         self._clones = trio.CapacityLimiter(CLONES_MAX)
+        self._leader_clones = trio.CapacityLimiter(CLONES_MAX)
+        """Separate, because a client can delay its clones by naming sources that do not answer."""
         write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
         self._handlers: dict[type[Request[Any]], Handler] = {
             ReadChunk: self._read,
@@ -96,6 +100,7 @@ class Service:
             SetVersion: self._set_version,
             DeleteChunks: self._delete,
             CopyChunk: self._copy,
+            CloneChunk: self._copy_on_write,
             FetchAhead: self._fetch_ahead,
             DigestChunk: self._digest,
             ReadAll: self._read_all,
@@ -134,7 +139,7 @@ class Service:
         request = incoming.request
         assert isinstance(request, SetKeys)
         if self._capabilities is not None:
-            self._capabilities.told(request.keys)
+            self._capabilities.told(request.keys, request.retired)
         incoming.reply(Done())
 
     async def _set_write_floor(self, incoming: Incoming) -> None:
@@ -183,11 +188,26 @@ class Service:
         await self._store.sync(request.handle, request.since)
         incoming.reply(Done())
 
-    async def _clone(self, incoming: Incoming) -> None:
+    def _clone(self, incoming: Incoming) -> Awaitable[None]:
+        """The clone of a client is a write. That of the leader is the copy-on-write of a chunk."""
+        request, floor = incoming.request, self._floor
+        assert isinstance(request, CloneChunk)
+        if incoming.peer.remote.role == METASERVER:
+            return self._handle_leader_request(incoming)
+        floor.check(request.handle, request.version)
+        held = partial(floor.held, request.handle, request.version, floor.version)
+        return self._make_clone(incoming, self._clones, held)
+
+    async def _copy_on_write(self, incoming: Incoming) -> None:
+        await self._make_clone(incoming, self._leader_clones, nullcontext)
+
+    async def _make_clone(
+        self, incoming: Incoming, limiter: trio.CapacityLimiter, committing: Committing
+    ) -> None:
         request = incoming.request
         assert isinstance(request, CloneChunk)
-        async with self._clones:
-            digest = await clone_chunk(self._store, self._peers, self._server, request)
+        async with limiter:
+            digest = await clone_chunk(self._store, self._peers, self._server, request, committing)
         # No write to the new chunk has come in yet.
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))

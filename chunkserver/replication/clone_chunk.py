@@ -7,6 +7,7 @@ clone or nothing, and the journal needs no record of it.
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 
 from ...fs.codec import Buffer
@@ -18,6 +19,7 @@ from ...fs.messages.chunk import CloneChunk, ReadChunk
 from ...fs.messages.places import ServerPlace
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import Store, stale_version
+from ..validation import check_new_chunk, check_places
 from .peers import PeerPool
 
 log = logging.getLogger(__name__)
@@ -25,21 +27,30 @@ log = logging.getLogger(__name__)
 Read = Callable[[int, int], Awaitable[Buffer]]
 """Reads bytes of the source: offset, length. Fewer bytes: the source ends there."""
 
+Committing = Callable[[], AbstractAsyncContextManager[None]]
+"""Encloses the step that makes the clone a chunk. It raises TideError if that is not allowed."""
+
 OF_THE_CLONE = frozenset({Code.NO_SPACE, Code.BUSY})
 """Errors of this server, not of the source: another source would not help."""
 
 
-async def clone_chunk(store: Store, peers: PeerPool, server: int, request: CloneChunk) -> int:
+async def clone_chunk(
+    store: Store,
+    peers: PeerPool,
+    server: int,
+    request: CloneChunk,
+    committing: Committing = nullcontext,
+) -> int:
     """Make the new chunk on this ``server``, on stable storage, and return its digest.
 
     When all sources fail, the error of the last one is raised. INVALID; BUSY while the same chunk
-    is being made; NO_SPACE; STALE_VERSION when the chunk exists here at a newer version.
+    is being made; NO_SPACE; STALE_VERSION when the chunk exists here at another version.
     """
     _check(store, request)
     last = TideError(Code.NO_CHUNK, f"chunk {request.source_handle:016x}: no source was named")
     for read in _sources(store, peers, server, request):
         try:
-            return await _make(store, request, read)
+            return await _make(store, request, read, committing)
         except TideError as error:
             if error.code in OF_THE_CLONE:
                 raise
@@ -53,14 +64,17 @@ async def clone_chunk(store: Store, peers: PeerPool, server: int, request: Clone
 def _check(store: Store, request: CloneChunk) -> None:
     if not 0 <= request.length <= CHUNK_BYTES:
         raise TideError(Code.INVALID, f"a clone of {request.length} bytes of a chunk")
-    if request.handle == request.source_handle or min(request.handle, request.version) < 1:
-        raise TideError(
-            Code.INVALID,
-            f"chunk {request.handle:016x} at version {request.version:x} cannot become a clone of"
-            f" {request.source_handle:016x}",
-        )
+    check_new_chunk(request.handle, request.version)
+    check_places(request.sources)
+    if request.handle == request.source_handle:
+        raise TideError(Code.INVALID, f"chunk {request.handle:016x} cannot be its own clone")
+    _check_version(store, request)
+
+
+def _check_version(store: Store, request: CloneChunk) -> None:
+    """Only a grant raises the version of a chunk."""
     version = store.version(request.handle)
-    if version is not None and version > request.version:
+    if version is not None and version != request.version:
         raise stale_version(request.handle, version, f"{request.version:x}")
 
 
@@ -97,13 +111,16 @@ def _room_bytes(store: Store, request: CloneChunk) -> int:
     return request.length if source is None else min(request.length, source.stored_bytes)
 
 
-async def _make(store: Store, request: CloneChunk, read: Read) -> int:
+async def _make(store: Store, request: CloneChunk, read: Read, committing: Committing) -> int:
     store.check_room(_room_bytes(store, request))
     staged = store.stage(ChunkHandle(request.handle), ChunkVersion(request.version))
     try:
         await _fill(store, request, read, staged)
         digest = staged.digest()
-        await staged.commit()
+        await staged.sync()  # first, because a snapshot waits for the commit
+        async with committing():
+            _check_version(store, request)
+            await staged.commit()
         return digest
     finally:
         staged.close()

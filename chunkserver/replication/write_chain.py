@@ -25,6 +25,7 @@ from ...fs.messages.places import ServerPlace
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..storage.store import Store, stale_version
+from ..validation import check_new_chunk, check_places
 from .peers import PeerPool
 from .routes import Routes
 from .write_order import ReplyCache, WriteOrder
@@ -141,6 +142,8 @@ class WriteChain:
         handle, version = request.handle, request.version
         if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
             _check_extents(request, length)
+        if request.chain:
+            check_places(request.chain)
         self._check_version(handle, version)
         if request.fence:
             self._write_order.check_fence(handle, version, request.fence)
@@ -162,7 +165,8 @@ class WriteChain:
     def _admit_first(self, request: WriteChunk, length: int) -> None:
         if not request.create:
             raise TideError(Code.NO_CHUNK, f"chunk {request.handle:016x}")
-        if request.serial > 1:
+        check_new_chunk(request.handle, request.version)
+        if request.serial not in (0, 1):
             raise TideError(
                 Code.OUT_OF_ORDER,
                 f"chunk {request.handle:016x}: write {request.serial} came first",

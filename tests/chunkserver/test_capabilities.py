@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from tidefs.chunkserver.capabilities import CapabilityCheck
-from tidefs.fs.access.capabilities import KEY_BYTES, capability
+from tidefs.fs.access.capabilities import KEY_BYTES, Right, capability
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages import chunk
@@ -47,11 +47,11 @@ class Guarded:
             peer.close("asked")
         return "done"
 
-    def requests(self, key=None, handle=CHUNK, *, write=True):
+    def requests(self, key=None, handle=CHUNK, right=Right.READ_WRITE):
         """What a client may ask about the chunk, with capabilities for ``handle`` by this key."""
         places = [self.server.place]
-        shown = capability(key, handle, write=write) if key else b""
-        clone = capability(key, handle + CLONE - CHUNK, write=write) if key else b""
+        shown = capability(key, handle, right) if key else b""
+        clone = capability(key, handle + CLONE - CHUNK, right) if key else b""
         return [
             chunk.WriteChunk(CHUNK, 1, 0, True, 0, [], capability=shown),
             chunk.SyncChunk(CHUNK, 1, capability=shown),
@@ -101,7 +101,7 @@ async def test_a_capability_is_for_one_chunk_and_one_right(guarded):
     assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 5
     for request in guarded.requests(KEY, OTHER):
         assert await guarded.ask(LAPTOP, request) is Code.NO_CAPABILITY
-    to_read = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY, write=False)]
+    to_read = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY, right=Right.READ)]
     assert to_read == [Code.NO_CAPABILITY, "done", "done", Code.NO_CAPABILITY, "done"]
 
 
@@ -115,9 +115,23 @@ async def test_a_capability_is_valid_until_the_keys_are_changed_twice(guarded):
     assert await guarded.ask(LAPTOP, by_new) == "done"
 
 
+async def test_a_capability_of_a_retired_key_allows_no_write(guarded):
+    (leader,) = guarded.house.metaserver.peers.values()
+    assert await guarded.ask(LAPTOP, guarded.requests(KEY)[0]) == "done"
+    await leader.call(chunk.SetKeys(chunk.Keys([NEW_KEY], []), (KEY,)))
+    found = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)]
+    assert found == [Code.STALE_VERSION, "done", "done", Code.STALE_VERSION, "done"]
+
+
+async def test_a_write_only_capability_allows_no_read(guarded):
+    requests = guarded.requests(KEY, right=Right.WRITE_ONLY)
+    found = [await guarded.ask(LAPTOP, one) for one in requests]
+    assert found == ["done", "done", *[Code.NO_CAPABILITY] * 3]
+
+
 def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
     """Meanwhile the machine may have lost its access."""
-    request = chunk.ReadChunk(CHUNK, 1, 0, 5, capability(KEY, CHUNK, write=False))
+    request = chunk.ReadChunk(CHUNK, 1, 0, 5, capability(KEY, CHUNK, Right.READ))
     incoming = SimpleNamespace(peer=SimpleNamespace(speaker=LAPTOP), request=request)
 
     async def wait():

@@ -5,7 +5,7 @@ import trio
 from tidefs.chunkserver.replication.clone_chunk import clone_chunk
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
-from tidefs.fs.messages.chunk import CloneChunk, ReadChunk, SetVersion, WriteChunk
+from tidefs.fs.messages.chunk import CloneChunk, ReadChunk, SetVersion, SetWriteFloor, WriteChunk
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, refused_later, write
 from tidefs.tests.sim import determinism
@@ -56,6 +56,21 @@ async def test_a_clone_from_this_disk_is_durable_and_takes_writes(open_house):
         await client.call(put(0, handle=8, version=V + 6), payload=[b"new"])
         assert await read(client, 8, 4, V + 6) == b"new\0"
         assert await read(client, 7, 101) == bytes(100) + data[:1], "the source is as it was"
+
+
+async def test_only_the_leader_clones_below_the_write_floor(open_house):
+    async with open_house(1) as house:
+        server = house.servers[0]
+        client, leader = await house.client(server), house.metaserver.peers[server.server]
+        await client.call(put(0), payload=[b"source"])
+        await client.call(put(0, handle=8), payload=[b"in a snapshot"])
+        await leader.call(SetWriteFloor(V + 1))
+        for version in (V, V + 2):
+            assert await refused(client.call(clone(0, version=version))) is Code.STALE_VERSION
+        impostor = await house.client(server, "metaserver")
+        assert await refused(impostor.call(clone(0, version=V))) is Code.NOT_LEADER
+        await leader.call(clone(20, handle=9, version=V + 1, source=8))
+        assert await read(client, 8, 20) == await read(client, 9, 20) == b"in a snapshot"
 
 
 async def test_the_first_write_after_a_clone(open_house):
@@ -135,6 +150,7 @@ async def test_a_damaged_block_is_not_cloned(open_house):
         damaged[64 * KIB + 70_000] ^= 4
         path.write_bytes(damaged)
         await first.start()
+        await house.metaserver.until(lambda: first.server in house.metaserver.complete)
         client = await house.client(first)
         assert await refused(client.call(clone(200_000))) is Code.BAD_CHECKSUM
         assert await refused(read(client, 8, 1, V + 5)) is Code.NO_CHUNK

@@ -1,0 +1,37 @@
+"""Checks of the values in requests that create or change a chunk, before anything is done. Pure."""
+
+from collections.abc import Sequence
+
+from ..fs.errors import Code, TideError
+from ..fs.limits import REPLICAS_MAX
+from ..fs.messages.places import ServerPlace
+
+NUMBER_END = 1 << 63
+PLACES_MAX = 4 * REPLICAS_MAX
+"""A chunk has more replicas than it needs while it is moved, and after servers have returned."""
+ADDRESSES_MAX = 64
+ADDRESS_MAX = 512
+"""Characters. Addresses that cannot be reached are logged."""
+
+
+def check_new_chunk(handle: int, version: int) -> None:
+    """INVALID unless a chunk can have this handle and this version."""
+    if not (0 < handle < NUMBER_END and 0 < version < NUMBER_END):
+        raise TideError(Code.INVALID, f"no chunk has handle {handle:x} and version {version:x}")
+
+
+def check_places(places: Sequence[ServerPlace]) -> None:
+    """INVALID unless the list can be the replicas of a chunk."""
+    if len(places) > PLACES_MAX:
+        raise TideError(Code.INVALID, f"{len(places)} replicas; the limit is {PLACES_MAX}")
+    for place in places:
+        if (
+            place.server < 0
+            or len(place.addresses) > ADDRESSES_MAX
+            or any(len(address) > ADDRESS_MAX for address in place.addresses)
+        ):
+            raise TideError(
+                Code.INVALID,
+                f"replica {place.server:x}: a chunkserver has a positive id, and at most"
+                f" {ADDRESSES_MAX} addresses of {ADDRESS_MAX} characters",
+            )
