@@ -13,10 +13,11 @@ from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.messages import locks, meta, modlog, promises, volumes
-from ...fs.messages.access import OWNER, Access
+from ...fs.messages.access import ANY_USER, OWNER, Access
 from ...fs.messages.base import Request
 from ...fs.messages.hello import CLIENT
 from ...fs.rpc.peer import Mutation, Peer
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..state.machine import State
 from ..state.rights import Rights
 
@@ -101,6 +102,21 @@ class Authorization:
     def is_limited(self, peer: Peer, inode: int) -> bool:
         """Whether a change of the inode may be refused that its client takes to be possible."""
         return self.limits(peer) is not None or self._state.is_limited(inode)
+
+    def is_write_only(self, peer: Peer, inode: int) -> bool:
+        """Whether the machine may change the inode, and may not read it."""
+        access = self.limits(peer)
+        if access is None or access.uid == ANY_USER or access.read_only or is_in_snapshot(inode):
+            return False
+        reading, changing = meta.GetContent(inode, 0), meta.SetAttributes(inode)
+        return not self._may(access, reading) and self._may(access, changing)
+
+    def _may(self, access: Access, request: Request[Any]) -> bool:
+        try:
+            Rights(self._state.tables, access).check(request)
+        except TideError:
+            return False
+        return True
 
     # --- whose it is -------------------------------------------------------------------------
 

@@ -43,6 +43,8 @@ from .compound import Execution, parse
 from .leader import Leader
 from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
+from .validation import check_files, validate
+from .write_only import WriteOnlyFiles
 
 READ_COPIES_TIMEOUT_MS = 60_000
 DAMAGES_AT_ONCE = 2_000
@@ -79,6 +81,7 @@ class Service:
             lambda: leader.sessions.orphans.frees_space,
         )
         self._authorization = Authorization(leader.state)
+        self._write_only = WriteOnlyFiles(leader)
         self._incidents = IncidentLog()
         self._resuming: dict[Peer, meta.ResumeSession] = {}
         """The parts so far of a ResumeSession that comes in several."""
@@ -123,6 +126,10 @@ class Service:
         """Answer a request, now or later."""
         request = incoming.request
         if self._authorization.limits(incoming.peer) is not None:
+            if isinstance(request, meta.Open | meta.GetContent) and (
+                self._authorization.is_write_only(incoming.peer, request.inode)
+            ):
+                return self._reply_later(incoming, self._without_bytes(request, incoming.peer))
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current:
@@ -199,6 +206,8 @@ class Service:
             raise TideError(
                 Code.UNKNOWN_METHOD, f"a metaserver does not answer {type(request).__name__}"
             )
+        if caller.peer.remote.role != CHUNKSERVER:
+            validate(request)
         return other(request, caller)
 
     def _read(
@@ -260,6 +269,18 @@ class Service:
         open_files.open(session, inode)
         return answer
 
+    async def _without_bytes(self, request: meta.Open | meta.GetContent, peer: Peer) -> Answer:
+        session = self._session(Caller(peer, None))
+
+        def checked() -> Answer:  # what is recalled first may change the permissions
+            if not self._authorization.is_write_only(peer, request.inode):
+                self._admitted(request, Caller(peer, None))
+            if isinstance(request, meta.Open):
+                return self._open_now(request, session)
+            return content(self._state, request.inode, request.known_data_version)
+
+        return await self._write_only.answer(request, session, checked)
+
     def _release(self, request: meta.Release, caller: Caller) -> Answer:
         closed = self._sessions.open_files.release(self._session(caller), request.inodes)
         self._sessions.orphans.reap(closed)
@@ -267,7 +288,15 @@ class Service:
 
     def _get_layout(self, request: meta.GetLayout, caller: Caller) -> Answered:
         session = self._session(caller) if request.write else 0
-        return self._read(request, caller, lambda: self._layouts.get(request, session))
+
+        def layout() -> Answered:
+            check_files(self._state, request)
+            is_blind = request.write and self._authorization.is_write_only(
+                caller.peer, request.inode
+            )
+            return self._layouts.get(request, session, write_only=is_blind)
+
+        return self._read(request, caller, layout)
 
     def _report_failure(self, request: meta.ReportFailure, caller: Caller) -> Answer:
         session = self._connections.session_on(caller.peer)
@@ -421,7 +450,8 @@ class Service:
         self._chunks.register(caller.peer, request)
         leader = self._leader
         keys, floor = leader.capabilities.keys, self._state.tables.history.floor
-        return Answer(chunk_messages.Registered(leader.config.heartbeat, leader.term, keys, floor))
+        heartbeat_ms, retired = leader.config.heartbeat, leader.capabilities.retired
+        return Answer(chunk_messages.Registered(heartbeat_ms, leader.term, keys, floor, retired))
 
     def _chunkserver(self, caller: Caller) -> int:
         """The chunkserver that is registered on this connection. INVALID when there is none."""

@@ -27,6 +27,7 @@ from .needs import NEEDS, Need, Needed
 from .tables.catalog import Tables
 from .tables.inode import Inode, decoded
 from .tables.xattrs import Xattrs
+from .versions import WRITE_ONLY_FILES
 
 _STICKY = 0o1000
 _SET_USER_ID = 0o4000
@@ -89,7 +90,7 @@ class Rights:
         if inode is None or self._user.owns(inode.attributes()):
             return True
         entries = None if acl is None else decode(acl)
-        wanted = _sufficient(needed.need, inode)
+        wanted = _sufficient(needed.need, inode, self._tables.totals.version)
         if not any(permits(self._user, one, inode.attributes(), entries) for one in wanted):
             return False
         if not (needed.removed and inode.mode & _STICKY):
@@ -179,10 +180,12 @@ def _needs(request: Request[Any]) -> list[Needed]:
     return list(needs(request))
 
 
-def _sufficient(need: Need, inode: Inode) -> tuple[int, ...]:
+def _sufficient(need: Need, inode: Inode, version: int) -> tuple[int, ...]:
     """The permissions of which one is enough for who does not own the inode."""
     is_directory = inode.kind is Kind.DIRECTORY
-    if need is Need.READ:
+    if need is Need.READ_OR_WRITE and version >= WRITE_ONLY_FILES and not is_directory:
+        return (READ, SEARCH, WRITE)
+    if need in (Need.READ, Need.READ_OR_WRITE):
         return (READ,) if is_directory else (READ, SEARCH)  # to run a program is to read it
     if need is Need.SEARCH:
         return (SEARCH,)

@@ -112,3 +112,20 @@ def test_a_reader_reads(cluster, projects):
     assert (point / "large").read_text() == LARGE
     with pytest.raises(OSError, match="Read-only"):
         (point / "large").unlink()
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+def test_its_user_appends_to_files_that_it_may_not_read(cluster, projects, mode):
+    before = {"empty": "", "small": "secret\n", "large": LARGE}
+    for name, text in before.items():
+        (projects / name).write_text(text)
+        (projects / name).chmod(0o622)
+    point = let_in(cluster, mode, "--user", USER.pw_name)
+    for name, text in before.items():
+        as_user(f"echo x >> {name}", point)
+        with (projects / name).open("a") as file:
+            file.write("by root\n")
+        as_user(f"echo y >> {name}; seq 200000 >> {name}; echo more >> {name}", point)
+        assert (projects / name).read_text() == f"{text}x\nby root\ny\n{LARGE}"
+        with pytest.raises(PermissionError):
+            (point / name).read_text()
