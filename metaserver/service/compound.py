@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from ...fs.attributes import Attributes
 from ...fs.codec import Buffer, convert
 from ...fs.errors import Code, TideError
 from ...fs.limits import STEPS_MAX
@@ -105,4 +106,4 @@ class Execution:
 
 def _inode_of(message: Message) -> int:
     attributes = getattr(message, "attributes", None)
-    return attributes.inode if attributes is not None else 0
+    return attributes.inode if isinstance(attributes, Attributes) else 0

@@ -28,6 +28,7 @@ from ..sessions.orphan_reaper import REAP_PATIENCE_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
 from .snapshot_schedule import SnapshotKeeper
+from .validation import check_files, for_log, validate
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
@@ -162,6 +163,7 @@ class Mutations:
         self, mutation: Mutation, request: Change[Any], payload: Buffer, done: Done
     ) -> Awaitable[None] | None:
         slot = mutation.session, mutation.slot
+        validate(request)
         try:
             self._precheck(mutation, request, payload)
         except TideError as error:
@@ -212,6 +214,7 @@ class Mutations:
             if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
+        check_files(self._state, request)
 
     def _may_fit_soon(self, mutation: Mutation) -> bool:
         """Whether files that were just deleted are about to give room back, as they do at once on a
@@ -239,7 +242,8 @@ class Mutations:
         if isinstance(request, Reintegrate):
             made = [one.inode for one in request.changes if isinstance(one.request, MAKING)]
             self._coherence.claim_created(mutation.session, made)
-        self._driver.propose(request, answered, payload=payload, origin=Origin(*mutation))
+        logged = for_log(self._state, request)
+        self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
         self._coherence.proposed(in_flight.pending)
 
     def _remember(self, mutation: Mutation, error: TideError) -> None:

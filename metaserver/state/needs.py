@@ -24,6 +24,8 @@ class Need(Enum):
     WRITE_BYTES = auto()
     """The same, of a file that does not run as somebody else: a write ends that (chmod(2))."""
     OWN = auto()
+    READ_OR_WRITE = auto()
+    """What opening a file in any mode needs. Before cluster version 3: READ."""
 
 
 class Needed(NamedTuple):
@@ -91,6 +93,12 @@ def _get_layout(request: meta.GetLayout) -> Needs:
     return [Needed(request.inode, Need.WRITE_BYTES if request.write else Need.READ)]
 
 
+def _set_lock(request: locks.SetLock) -> Needs:
+    """Only a read lock of fcntl(2) needs a file that is open for reading."""
+    is_read_lock = request.kind is locks.LockKind.RANGE and not request.exclusive
+    return [Needed(request.inode, Need.READ if is_read_lock else Need.READ_OR_WRITE)]
+
+
 def _publish(request: meta.Publish) -> Needs:
     return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.source, Need.OWN)]
 
@@ -114,7 +122,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.GetSpace: _nothing,
     meta.Open: _of_inode(Need.READ),
     meta.GetContent: _of_inode(Need.READ),
-    meta.GetExtents: _of_inode(Need.READ),
+    meta.GetExtents: _of_inode(Need.READ_OR_WRITE),
     meta.GetLayout: _get_layout,
     meta.Release: _nothing,
     meta.ReportFailure: _nothing,  # it shows a capability
@@ -143,7 +151,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.NoteReadings: _readings,
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: lambda request: [Needed(one, Need.WRITE) for one in request.overwritten],
-    locks.SetLock: _of_inode(Need.READ),
+    locks.SetLock: _set_lock,
     locks.Unlock: _of_inode(Need.KNOW),
     locks.Withdraw: _of_inode(Need.KNOW),
     locks.TestLock: _of_inode(Need.KNOW),

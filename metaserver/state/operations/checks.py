@@ -1,7 +1,11 @@
 """Checks of the values in a request: names, numbers, times. The codec has checked their types."""
 
+from typing import Any
+
 from ....fs.errors import Code, TideError
+from ....fs.messages.base import Request
 from ....fs.messages.locks import LockKind, SetLock, TestLock, Unlock
+from ....fs.messages.meta import Commit, GetLayout, Publish, Punch, SetAttributes
 from ....fs.replicated_limits import (
     FILE_MAX_BYTES,
     LINKS_MAX,
@@ -133,6 +137,23 @@ def check_lock(request: SetLock | Unlock | TestLock, session: int, *, pid: int =
         raise TideError(Code.INVALID, f"process {pid} is not a 32-bit number")
     if not 0 < session < NUMBER_END:
         raise TideError(Code.INVALID, f"a lock belongs to a session, and {session} is none")
+
+
+def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
+    """Whether a request would change the content of a file in the trash."""
+    if not isinstance(request, Commit | Punch | Publish | SetAttributes | GetLayout):
+        return False
+    if isinstance(request, SetAttributes) and request.size is None:
+        return False
+    if isinstance(request, GetLayout) and not request.write:
+        return False
+    return tables.inodes.is_trashed(request.inode)
+
+
+def check_not_in_trash(tables: Tables, request: Request[Any]) -> None:
+    """For writers a file in the trash is deleted."""
+    if writes_to_trash(tables, request):
+        raise TideError(Code.STALE_HANDLE, "the file was deleted")
 
 
 def check_no_snapshots(tables: Tables, inode: Inode, where: str) -> None:

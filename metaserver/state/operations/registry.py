@@ -29,6 +29,8 @@ from ....fs.messages.base import Message, Request
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
+from ..versions import UNCHANGED_IN_TRASH
+from .checks import check_not_in_trash
 
 Q = TypeVar("Q", bound=Request[Any])
 
@@ -94,6 +96,8 @@ def decide(
     """Run the outer half of the operation for ``request``."""
     if session != NO_SESSION and (machine := tables.sessions.machine(session)):
         check_rights(tables, machine, request)
+    if tables.totals.version >= UNCHANGED_IN_TRASH:
+        check_not_in_trash(tables, request)
     row = OPERATIONS[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)

@@ -1,0 +1,160 @@
+"""What the leader refuses before a request of a client is logged, or enters its tables.
+
+``apply`` answers any entry without an exception. The leader validates all the same: members of an
+earlier release apply the same log, and what an operation accepts is fixed for a cluster version.
+
+Here are the values that no correct client sends, so one of them refuses a whole batch. The limits
+that an application can exceed, such as the size of a file, are checked by each operation.
+"""
+
+from collections.abc import Callable
+from functools import cache
+from typing import Any, TypeAlias
+
+from msgspec import inspect
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import NAME_MAX_BYTES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.messages.base import Message, Request
+from ...fs.messages.check import ListDamage
+from ...fs.messages.meta import Change, Publish
+from ...fs.messages.modlog import Made, Reintegrate
+from ...fs.messages.snapshots import CreateSnapshot
+from ..state.machine import State
+from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
+from ..state.versions import UNCHANGED_IN_TRASH
+
+SIGNED = frozenset({(ListDamage, "number")})
+"""The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
+NONCE_MAX_BYTES = 64
+SERVERS_MAX = 256
+"""In one request: the leader compares each with the others."""
+
+_IsNegative: TypeAlias = Callable[[Any], bool]
+
+
+def check_files(state: State, request: Request[Any]) -> None:
+    """TideError if a valid request would change the data of a snapshot or of the trash."""
+    check_not_in_trash(state.tables, request)
+    batch = [made.request for made in request.changes] if isinstance(request, Reintegrate) else []
+    for change in (request, *batch):
+        if isinstance(change, Publish) and change.source:
+            _check_source(state, change.source)
+
+
+def for_log(state: State, request: Change[Any]) -> Change[Any]:
+    """The valid request as it is logged. A batch of a correct client may write to a file that was
+    deleted meanwhile. Where ``apply`` would write to the trash, the change gets inode 0 instead, so
+    that it alone is refused."""
+    if not isinstance(request, Reintegrate) or state.totals.version >= UNCHANGED_IN_TRASH:
+        return request
+
+    def diverted(made: Made) -> Made:
+        if not writes_to_trash(state.tables, made.request):
+            return made
+        return replace(made, fields=[0, *made.fields[1:]])
+
+    return replace(request, changes=[diverted(made) for made in request.changes])
+
+
+def validate(request: Request[Any]) -> None:
+    """TideError, which names the value that is wrong."""
+    _check_signs(request)
+    if isinstance(request, Reintegrate):
+        _check_batch(request)
+    elif isinstance(request, CreateSnapshot) and len(request.nonce) > NONCE_MAX_BYTES:
+        raise TideError(Code.INVALID, f"a nonce has at most {NONCE_MAX_BYTES} bytes")
+    elif len(getattr(request, "servers", ())) > SERVERS_MAX:
+        raise TideError(Code.TOO_LARGE, f"name at most {SERVERS_MAX} servers at a time")
+
+
+def _check_batch(batch: Reintegrate) -> None:
+    """Also for a repeated batch, whose changes ``apply`` does not examine."""
+    if len(batch.changes) > REINTEGRATED_AT_ONCE_MAX or len(batch.overwritten) > OVERWRITTEN_MAX:
+        raise TideError(
+            Code.TOO_LARGE,
+            f"a batch has at most {REINTEGRATED_AT_ONCE_MAX} changes, and {OVERWRITTEN_MAX} files"
+            " that are overwritten",
+        )
+    for made in batch.changes:
+        if not 0 <= made.time_ns < TIME_END:
+            raise TideError(Code.INVALID, f"no clock shows {made.time_ns} ns since 1970")
+        change = made.request
+        for name in (getattr(change, "name", b""), getattr(change, "new_name", b"")):
+            if len(name) > NAME_MAX_BYTES:
+                raise TideError(Code.NAME_TOO_LONG, f"a name of {len(name)} bytes in a batch")
+        validate(change)
+
+
+def _check_source(state: State, number: int) -> None:
+    """The chunks of the source of a Publish are then written in place, so no snapshot may show the
+    source. No entry before the Publish can change that for a file that cannot get a name."""
+    inodes = state.tables.inodes
+    source = inodes.get(number)
+    if source is None:
+        is_private = not state.is_preallocated(number)
+    else:
+        is_private = not (
+            inodes.is_linkable(source) or inodes.is_trashed(number) or _had_name(state, number)
+        )
+    if not is_private:
+        raise TideError(
+            Code.INVALID,
+            f"inode {number} cannot be published: it has or may get a name, or has one in a"
+            " snapshot or in the trash",
+        )
+
+
+def _had_name(state: State, number: int) -> bool:
+    """Whether a snapshot has the inode with a name."""
+    for snapshot in reversed(state.tables.history.snapshots):
+        inode = state.at(snapshot).tables.inodes.get(number)
+        if inode is None:
+            break  # it was created later
+        if inode.links:
+            return True
+    return False
+
+
+# --- signs, from the types of the fields ---------------------------------------------------------
+
+
+def _check_signs(message: Message) -> None:
+    for name, is_negative in _unsigned_fields(type(message)):
+        if is_negative(getattr(message, name)):
+            raise TideError(Code.INVALID, f"{type(message).__name__}: {name} must not be negative")
+
+
+@cache
+def _unsigned_fields(kind: type[Message]) -> list[tuple[str, _IsNegative]]:
+    """The fields that hold numbers of which none may be negative."""
+    info = inspect.type_info(kind)
+    assert isinstance(info, inspect.StructType)
+    return [
+        (field.name, test)
+        for field in info.fields
+        if not field.name.endswith("_ns")
+        and not (isinstance(field.default, int) and field.default < 0)
+        and (kind, field.name) not in SIGNED
+        and (test := _test_for(field.type)) is not None
+    ]
+
+
+def _test_for(info: inspect.Type) -> _IsNegative | None:
+    """None: a value of this type holds no number."""
+    if isinstance(info, inspect.IntType):
+        return lambda number: number < 0
+    if isinstance(info, inspect.ListType | inspect.VarTupleType):
+        test = _test_for(info.item_type)
+        return None if test is None else lambda items: any(map(test, items))
+    is_composite = isinstance(info, inspect.StructType | inspect.UnionType | inspect.TupleType)
+    return _holds_negative if is_composite else None
+
+
+def _holds_negative(value: object) -> bool:
+    if isinstance(value, Message):
+        _check_signs(value)  # names the inner field
+    elif isinstance(value, tuple | list):
+        return any(map(_holds_negative, value))
+    return isinstance(value, int) and value < 0
