@@ -1,0 +1,126 @@
+"""The files that a hostile client finds, and what must be true when it has gone."""
+
+import random
+from contextlib import closing
+
+import trio
+from tidefs.client.fuse.protocol import replies
+from tidefs.client.vfs.interface import Known
+from tidefs.fs.attributes import Kind
+from tidefs.fs.errors import Code
+from tidefs.fs.messages import meta, modlog, snapshots, volumes
+from tidefs.fs.messages.access import Access
+from tidefs.fs.snapshot_inodes import NAME, TRASH_NAME, inode_in
+from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.tests.fuzz.hostile import Hostile
+
+USER = 1000
+ACCESSES = ("unlimited", "volume", "user", "read-only")
+DATA = b"precious" * 100
+
+
+class Scene:
+    """A volume with files of the user, a snapshot and a trash, and a private file outside it. The
+    client has the layouts from before the snapshot."""
+
+    def __init__(self, cluster, access, seed):
+        self.cluster = cluster
+        self.access = access
+        self.numbers = random.Random(f"{access} {seed}")
+        self.hostile = Hostile(self.numbers, USER)
+
+    async def build(self):
+        self.owner = owner = await self.cluster.client()
+        made = volumes.CreateVolume("home", 1, b"home", 0o777, USER, USER, volumes.Settings())
+        self.home = home = (await owner.call(made)).root
+        limits = {
+            "unlimited": {},
+            "volume": {"volume": home},
+            "user": {"uid": USER, "groups": [USER]},
+            "read-only": {"read_only": True},
+        }
+        self.client = await self.cluster.client(Access(7, "hostile", **limits[self.access]))
+        self.hostile.session = self.client.session
+        await owner.call(snapshots.SetTrash(0, 3_600))
+        self.private = await owner.file(await owner.directory(1, b"root", 0o700), b"key", 0o600)
+        await owner.write(self.private, DATA)
+        self.drop_box = await owner.file(home, b"drop box", 0o622)
+        await owner.patch(self.drop_box, DATA)
+        below = await owner.directory(home, b"below", uid=USER)
+        await owner.directory(below, b"empty", uid=USER)
+        await owner.call(meta.MakeSymlink(below, b"link", b"large", USER, USER))
+        self.files = []
+        for directory in (home, below):
+            for name in (b"small", b"large", b"deleted"):
+                self.files.append(inode := await owner.file(directory, name, uid=USER))
+                await (owner.patch if name == b"small" else owner.write)(inode, DATA)
+                if name != b"small":
+                    await self.ask(meta.GetLayout(inode, 0, 1, self.access != "read-only"))
+        self.snapshot = await owner.call(snapshots.CreateSnapshot(home, b"first"))
+        for directory in (home, below):
+            await owner.call(meta.Unlink(directory, b"deleted"))
+        await self.ask(modlog.BeginLog(0))
+        await trio.sleep(1)
+        for request, reply in await walk(owner, 1):
+            self.hostile.learn(request, reply)
+        return self
+
+    async def ask(self, request, payload=b"", **where):
+        """The outcome of a request of the hostile client, which learns from it."""
+        outcome = await self.client.outcome(request, payload, **where)
+        if not isinstance(outcome, Code):
+            self.hostile.learn(request, outcome)
+        return outcome
+
+    async def check_data(self, reader):
+        """Only an unlimited client may remove the snapshot, or change the private file."""
+        is_limited = self.access != "unlimited"
+        if is_limited:
+            assert await reader.read(self.private) == {DATA}
+        epochs = {one.number: one.name for one in self.cluster.state.tables.history.snapshots}
+        if is_limited or epochs.get(self.snapshot.number) == self.snapshot.name:
+            for inode in self.files:
+                assert await reader.read(inode_in(self.snapshot.number, inode)) == {DATA}, inode
+
+
+async def walk(client, root):
+    """Read a tree as a mount would, with snapshots and trash; the listings with their requests."""
+    found, todo, seen = [], [root], set()
+    for name in (NAME, TRASH_NAME):
+        for volume in (await client.call(volumes.ListVolumes())).volumes:
+            hidden = await client.outcome(meta.Lookup(volume.root, name))
+            if not isinstance(hidden, Code) and hidden.attributes.kind is Kind.DIRECTORY:
+                todo.append(hidden.attributes.inode)
+    while todo:
+        seen.add(directory := todo.pop())
+        request = meta.ReadDirectory(directory, 0, 1_000)
+        listing = await client.outcome(request)
+        if isinstance(listing, Code):
+            assert listing in (Code.STALE_HANDLE, Code.NO_ENTRY)  # it has expired meanwhile
+            continue
+        found.append((request, listing))
+        for one in listing.entries:
+            replies.entry(1, Known(one.attributes, 0, 0))
+            assert one.name not in (b"", b".", b"..")
+            assert not {*one.name} & {*b"/\0"}
+            if one.attributes.kind is Kind.DIRECTORY and one.attributes.inode not in seen:
+                todo.append(one.attributes.inode)
+    return found
+
+
+def check_state(state):
+    """What fsck checks."""
+    findings = check(state)
+    assert not findings, findings
+
+
+def check_twin(state, log, folder):
+    """A member that replays the log on LMDB has the same bytes."""
+    folder.mkdir()
+    with closing(LmdbKeyValue(str(folder))) as kv:
+        twin = State(kv)
+        for entry in log:
+            twin.apply(entry)
+        assert twin.digest() == state.digest()
