@@ -54,6 +54,8 @@ class Names:
 
     def resolve(self, directory: int, name: bytes) -> int:
         """The number of the inode with this name, 0: none. ``directory`` may be any number."""
+        if directory < 0:
+            return 0
         packed = self._kv.get(keys.named(keys.DENTRY, directory, name))
         return 0 if packed is None else int(unpack(packed)[0])
 
