@@ -114,7 +114,8 @@ def test_negative_numbers_are_replayed(version):
     begun = log.append(modlog.BeginLog(-1))
     log.append(snapshots.SetSchedule(-1, 0, 0))
     log.append(snapshots.SetTrash(-1, 0))
-    log.append(modlog.Reintegrate(begun.log, 1, [], overwritten=[-1]))
+    unlink = modlog.Made(meta.Unlink.METHOD, [-1, b"name"], 1, inode=1)
+    assert log.append(modlog.Reintegrate(begun.log, 1, [unlink], overwritten=[-1])).refused
     overwritten = log.state.overwritten_in(log.scene.client.session)
     assert [log.state.handles_of(inode) for inode in overwritten] == [[]]
     check_state(log.state)

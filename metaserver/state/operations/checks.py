@@ -147,7 +147,8 @@ def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
         return False
     if isinstance(request, GetLayout) and not request.write:
         return False
-    return tables.inodes.is_trashed(request.inode)
+    source = request.source if isinstance(request, Publish) else 0
+    return tables.inodes.is_trashed(request.inode) or tables.inodes.is_trashed(source)
 
 
 def check_not_in_trash(tables: Tables, request: Request[Any]) -> None:
