@@ -14,6 +14,7 @@
     passthrough          files that the kernel reads by itself
     inherited_files      close(2) by a child that inherited the file
     nodeids              several nodes for one inode
+    st_ino               the inode numbers that programs see
     directory_modes      directories with a caching mode of their own
     device               reads and writes on /dev/fuse, and their errors
     protocol/            the messages
@@ -41,6 +42,7 @@ from .protocol import replies
 from .protocol.negotiation import Agreement, DisagreementError, agree, init_reply
 from .protocol.opcodes import ROOT_NODE, InitFlag, Opcode
 from .protocol.requests import Arguments, Decoder, Header
+from .st_ino import Numbering, st_ino_of
 
 log = logging.getLogger(__name__)
 
@@ -60,6 +62,7 @@ class KernelDriver:
         mode: Mode,
         open_mode: OpenMode | None = None,
         root: int = ROOT,
+        numbering: Numbering = st_ino_of,
     ) -> None:
         """``device``: a descriptor, which ``serve_forever`` closes at its end. ``mode``: the
         caching mode of ``file_system``. ``open_mode`` opens the modes that directories have; None:
@@ -71,7 +74,7 @@ class KernelDriver:
         self._detached = False
         self._serving = trio.CancelScope()
         self._refusal: TideError | None = None
-        operations = Operations(file_system)
+        operations = Operations(file_system, numbering=numbering)
         self._loop = Loop(self._device, operations)
         if root != ROOT:
             _mount_at(root, operations, self._loop.dispatcher)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 from ...fs.attributes import Kind
@@ -35,6 +36,7 @@ from .protocol.listing import Listing
 from .protocol.negotiation import MESSAGE_MAX_BYTES
 from .protocol.opcodes import Opcode, SetAttrValid
 from .protocol.requests import DECODERS, GID, NODEID, OPCODE, PID, UID, Arguments, Decoder, Header
+from .st_ino import Numbering, st_ino_of
 from .translation import DEVICES, KINDS, PARENT_COOKIE, REMOVED, SELF_COOKIE
 
 Reply: TypeAlias = bytes | list[Buffer]
@@ -92,11 +94,14 @@ def changes_of(arguments: Arguments) -> NewAttributes:
 class Operations:
     """The table for one vfs. An opcode that is not in ``by_opcode`` is answered with ENOSYS."""
 
-    def __init__(self, file_system: FileSystem, mode: int = 0) -> None:
+    def __init__(
+        self, file_system: FileSystem, mode: int = 0, numbering: Numbering = st_ino_of
+    ) -> None:
         """``mode``: the number of the caching mode in which it serves (`nodeids.py`)."""
         self._vfs = file_system
         self._mode = mode
-        self.entry = encoding_in(mode, replies.entry)
+        self._numbering = numbering
+        self.entry = encoding_in(mode, self._numbered(replies.entry))
         """Encodes the reply about a name."""
         self.counters = file_system.counters
         self.forgets: list[Callable[[Iterable[tuple[int, int]]], object]] = [file_system.forget]
@@ -114,6 +119,11 @@ class Operations:
     def add(self, opcode: Opcode, call: Call, encode: Encode | None, **more: Any) -> None:
         """Add an operation to the table."""
         self.by_opcode[int(opcode)] = Operation(DECODERS[opcode], call, encode, **more)
+
+    def _numbered(self, encode: Callable[..., bytes]) -> Callable[[int, Known], bytes]:
+        """An encoder of `replies.py` with the numbering of this table."""
+        is_default = self._numbering is st_ino_of
+        return encode if is_default else partial(encode, numbering=self._numbering)
 
     # --- names
 
@@ -165,7 +175,7 @@ class Operations:
 
     def _attributes(self) -> None:
         vfs = self._vfs
-        self.add(Opcode.GETATTR, self._getattr, replies.attr)
+        self.add(Opcode.GETATTR, self._getattr, self._numbered(replies.attr))
         self.add(Opcode.SETATTR, self._setattr, replies.attr)
         self.add(Opcode.STATFS, lambda h, a: vfs.statfs(h[NODEID]), replies.statfs)
         self.add(Opcode.GETXATTR, self._getxattr, _sized_reply)
@@ -355,7 +365,7 @@ class Operations:
         handle, cookie, wanted_bytes = arguments[:3]
         room_bytes = min(wanted_bytes, MESSAGE_MAX_BYTES)
         is_plus = header[OPCODE] == Opcode.READDIRPLUS
-        listing = Listing(room_bytes, plus=is_plus, mode=self._mode)
+        listing = Listing(room_bytes, plus=is_plus, mode=self._mode, numbering=self._numbering)
         if cookie < PARENT_COOKIE:
             return self._readdir_from_start(listing, header[NODEID], handle, cookie)
 

@@ -20,11 +20,12 @@ import trio
 
 from ...fs.attributes import Kind
 from ...fs.codec import Buffer
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, Opened, PromisedCaches
+from .st_ino import inode_of, st_ino_of
 from .translation import (
     DEVICES,
     FORMAT_BITS,
@@ -71,11 +72,35 @@ def _translated(handler: Handler) -> Handler:
     return translated  # type: ignore[return-value]
 
 
-def stat_of(known: Known) -> pyfuse3.EntryAttributes:
+class Nodes:
+    """The numbers by which the kernel knows inodes. pyfuse3 uses one number for the node and for
+    st_ino, so each request must be translated back (`st_ino.py`)."""
+
+    def __init__(self) -> None:
+        self._folded: dict[int, int] = {}
+        """By node, the inodes that cannot be computed from their node. Kept until the unmount."""
+
+    def of(self, inode: int) -> int:
+        """The node of an inode."""
+        node = st_ino_of(inode)
+        if node != inode and inode_of(node) is None:
+            while self._folded.setdefault(node, inode) != inode:
+                node += 1
+        return node
+
+    def inode(self, node: int) -> int:
+        """The inode of a node. STALE_HANDLE: the node is from a file handle of another mount."""
+        inode = inode_of(node) or self._folded.get(node)
+        if inode is None:
+            raise TideError(Code.STALE_HANDLE, f"node {node}")
+        return inode
+
+
+def stat_of(known: Known, nodes: Nodes) -> pyfuse3.EntryAttributes:
     """The attributes for the kernel, and how long it may cache them."""
     attributes = known.attributes
     entry = pyfuse3.EntryAttributes()
-    entry.st_ino = attributes.inode
+    entry.st_ino = nodes.of(attributes.inode)
     entry.generation = 0  # inode numbers are never used twice
     entry.entry_timeout = known.entry_trust_ms / 1000
     entry.attr_timeout = known.attributes_trust_ms / 1000
@@ -122,14 +147,19 @@ class Operations(pyfuse3.Operations):
     enable_writeback_cache = False
     enable_acl = True
 
-    def __init__(self, file_system: FileSystem) -> None:
+    def __init__(self, file_system: FileSystem, nodes: Nodes) -> None:
         super().__init__()
         self._vfs = file_system
+        self._nodes = nodes
+        self._inode = nodes.inode
         self.counters = file_system.counters
         self._listed: dict[int, int] = {}  # directory handle -> its inode
         self._unprivileged: set[int] = set()
         """Handles whose writes remove set-user-id and similar bits. The kernel does that only if it
         caches pages, and does not say who writes. So it depends on who opened the file."""
+
+    def _stat(self, known: Known) -> pyfuse3.EntryAttributes:
+        return stat_of(known, self._nodes)
 
     # --- names ---------------------------------------------------------------------------
 
@@ -137,11 +167,11 @@ class Operations(pyfuse3.Operations):
     async def lookup(
         self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return stat_of(await settled(self._vfs.lookup(parent_inode, name)))
+        return self._stat(await settled(self._vfs.lookup(self._inode(parent_inode), name)))
 
     @_translated
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
-        self._vfs.forget(inode_list)
+        self._vfs.forget([(self._inode(node), count) for node, count in inode_list])
 
     @_translated
     async def mknod(
@@ -149,36 +179,39 @@ class Operations(pyfuse3.Operations):
     ) -> pyfuse3.EntryAttributes:
         kind = KINDS.get(stat.S_IFMT(mode), Kind.FILE)
         device = rdev if kind in DEVICES else 0
-        made = self._vfs.mknod(parent_inode, name, kind, stat.S_IMODE(mode), device, _caller(ctx))
-        return stat_of(await settled(made))
+        made = self._vfs.mknod(
+            self._inode(parent_inode), name, kind, stat.S_IMODE(mode), device, _caller(ctx)
+        )
+        return self._stat(await settled(made))
 
     @_translated
     async def mkdir(
         self, parent_inode: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        made = self._vfs.mkdir(parent_inode, name, stat.S_IMODE(mode), _caller(ctx))
-        return stat_of(await settled(made))
+        made = self._vfs.mkdir(self._inode(parent_inode), name, stat.S_IMODE(mode), _caller(ctx))
+        return self._stat(await settled(made))
 
     @_translated
     async def symlink(
         self, parent_inode: int, name: bytes, target: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        made = self._vfs.symlink(parent_inode, name, target, _caller(ctx))
-        return stat_of(await settled(made))
+        made = self._vfs.symlink(self._inode(parent_inode), name, target, _caller(ctx))
+        return self._stat(await settled(made))
 
     @_translated
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return stat_of(await settled(self._vfs.link(inode, new_parent_inode, new_name)))
+        linked = self._vfs.link(self._inode(inode), self._inode(new_parent_inode), new_name)
+        return self._stat(await settled(linked))
 
     @_translated
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.unlink(parent_inode, name))
+        await settled(self._vfs.unlink(self._inode(parent_inode), name))
 
     @_translated
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.rmdir(parent_inode, name))
+        await settled(self._vfs.rmdir(self._inode(parent_inode), name))
 
     @_translated
     async def rename(
@@ -191,15 +224,14 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> None:
         # The flags have the same numbers on both sides: renameat2(2)'s.
-        await settled(
-            self._vfs.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags)
-        )
+        old, new = self._inode(parent_inode_old), self._inode(parent_inode_new)
+        await settled(self._vfs.rename(old, name_old, new, name_new, flags))
 
     # --- attributes ----------------------------------------------------------------------
 
     @_translated
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        return stat_of(await settled(self._vfs.getattr(inode, None)))
+        return self._stat(await settled(self._vfs.getattr(self._inode(inode), None)))
 
     @_translated
     async def setattr(
@@ -210,11 +242,13 @@ class Operations(pyfuse3.Operations):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        return stat_of(await settled(self._vfs.setattr(inode, changes_of(attr, fields), fh)))
+        return self._stat(
+            await settled(self._vfs.setattr(self._inode(inode), changes_of(attr, fields), fh))
+        )
 
     @_translated
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        return await settled(self._vfs.readlink(inode))
+        return await settled(self._vfs.readlink(self._inode(inode)))
 
     @_translated
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
@@ -234,40 +268,44 @@ class Operations(pyfuse3.Operations):
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         # The kernel asks for security.capability before every write(2): the vfs answers from
         # what it has cached.
-        return bytes(await settled(self._vfs.getxattr(inode, name)))
+        return bytes(await settled(self._vfs.getxattr(self._inode(inode), name)))
 
     @_translated
     async def setxattr(
         self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext
     ) -> None:
-        await settled(self._vfs.setxattr(inode, name, value, 0, uid=ctx.uid))
+        await settled(self._vfs.setxattr(self._inode(inode), name, value, 0, uid=ctx.uid))
 
     @_translated
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        names = await settled(self._vfs.listxattr(inode))
+        names = await settled(self._vfs.listxattr(self._inode(inode)))
         if ctx.uid == 0:
             return names
         return [name for name in names if not name.startswith(b"trusted.")]  # xattr(7)
 
     @_translated
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.removexattr(inode, name, uid=ctx.uid))
+        await settled(self._vfs.removexattr(self._inode(inode), name, uid=ctx.uid))
 
     # --- files ---------------------------------------------------------------------------
 
     @_translated
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         # libfuse does not say whether a truncation at the open must remove set-user-id.
-        opened = await settled(self._vfs.open(inode, flags, kill_privileges=ctx.uid != 0))
+        opened = await settled(
+            self._vfs.open(self._inode(inode), flags, kill_privileges=ctx.uid != 0)
+        )
         return self._file_info(opened, ctx)
 
     @_translated
     async def create(
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
-        made = self._vfs.create(parent_inode, name, stat.S_IMODE(mode), flags, _caller(ctx))
+        made = self._vfs.create(
+            self._inode(parent_inode), name, stat.S_IMODE(mode), flags, _caller(ctx)
+        )
         known, opened = await settled(made)
-        return self._file_info(opened, ctx), stat_of(known)
+        return self._file_info(opened, ctx), self._stat(known)
 
     def _file_info(self, opened: Opened, context: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         if opened.direct_io and context.uid != 0:
@@ -308,8 +346,8 @@ class Operations(pyfuse3.Operations):
     @_translated
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         # pyfuse3 hands on the handle only: the kernel keeps no listings.
-        opened = await settled(self._vfs.opendir(inode))
-        self._listed[opened.handle] = inode
+        opened = await settled(self._vfs.opendir(self._inode(inode)))
+        self._listed[opened.handle] = self._inode(inode)
         return opened.handle
 
     @_translated
@@ -321,14 +359,14 @@ class Operations(pyfuse3.Operations):
         cookie = max(start_id - PARENT_COOKIE, 0)
         for entry, known in await settled(self._vfs.readdir(fh, cookie)):
             next_id = entry.cookie + PARENT_COOKIE
-            if not pyfuse3.readdir_reply(token, entry.name, stat_of(known), next_id):
+            if not pyfuse3.readdir_reply(token, entry.name, self._stat(known), next_id):
                 return
 
     async def _list_dots(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> bool:
         """Add ``.`` and ``..``; whether they fitted. The kernel reads only their inode numbers."""
         inode = self._listed[fh]
         if start_id < SELF_COOKIE and not pyfuse3.readdir_reply(
-            token, b".", _bare_directory(inode), SELF_COOKIE
+            token, b".", _bare_directory(self._nodes.of(inode)), SELF_COOKIE
         ):
             return False
         try:
@@ -338,7 +376,9 @@ class Operations(pyfuse3.Operations):
                 raise
             return True  # it has neither parent nor entries
         self._vfs.forget([(parent, 1)])
-        return pyfuse3.readdir_reply(token, b"..", _bare_directory(parent), PARENT_COOKIE)
+        return pyfuse3.readdir_reply(
+            token, b"..", _bare_directory(self._nodes.of(parent)), PARENT_COOKIE
+        )
 
     @_translated
     async def releasedir(self, fh: int) -> None:
@@ -350,9 +390,9 @@ class Operations(pyfuse3.Operations):
         await settled(self._vfs.fsyncdir(fh))
 
 
-def _bare_directory(inode: int) -> pyfuse3.EntryAttributes:
+def _bare_directory(node: int) -> pyfuse3.EntryAttributes:
     entry = pyfuse3.EntryAttributes()
-    entry.st_ino = inode
+    entry.st_ino = node
     entry.st_mode = stat.S_IFDIR
     entry.entry_timeout = 0
     entry.attr_timeout = 0
@@ -367,20 +407,21 @@ class Invalidation:
     reads_files = False
 
     def __init__(self) -> None:
+        self.nodes = Nodes()
         self._queued: dict[tuple[int, bytes | None], bool] = {}
         self._more = trio.Event()
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
         """Forget the attributes and, without ``attributes_only``, the pages of an inode."""
         if attributes_only:
-            _send({(inode, None): True})
+            _send({(self.nodes.of(inode), None): True})
             return
-        self._queued[inode, None] = False
+        self._queued[self.nodes.of(inode), None] = False
         self._more.set()
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Forget a name."""
-        self._queued[parent, name] = False
+        self._queued[self.nodes.of(parent), name] = False
         self._more.set()
 
     async def look_again(self, parent: int, name: bytes) -> None:
@@ -388,7 +429,7 @@ class Invalidation:
 
     async def forget_inode(self, inode: int) -> None:
         """Forget attributes and pages. It has taken effect when this returns."""
-        queued: dict[tuple[int, bytes | None], bool] = {(inode, None): False}
+        queued: dict[tuple[int, bytes | None], bool] = {(self.nodes.of(inode), None): False}
         await trio.to_thread.run_sync(_send, queued, abandon_on_cancel=True)
 
     async def send_forever(self) -> None:
@@ -427,7 +468,7 @@ class Pyfuse3Driver:
         self._invalidation = invalidation
         self._mount_point = mount_point
         self._detached = False
-        pyfuse3.init(Operations(file_system), mount_point, options)
+        pyfuse3.init(Operations(file_system, invalidation.nodes), mount_point, options)
 
     async def serve_forever(self) -> None:
         """Answer the kernel until it unmounts, or until ``unmount``."""

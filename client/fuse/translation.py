@@ -3,7 +3,7 @@
 import stat
 from typing import NamedTuple
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import SECTOR_BYTES, Attributes, Kind, occupied_bytes
 from ...fs.errors import Code
 from ...fs.messages.meta import Space
 
@@ -26,13 +26,11 @@ REMOVED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
 """What the search for ``..`` ends with in a directory that was removed."""
 
 STATFS_UNIT_BYTES = 4096
-SECTOR_BYTES = 512
 
 
 def blocks_of(attributes: Attributes) -> int:
-    """st_blocks: ``stored_bytes`` is an upper bound that counts whole chunks."""
-    occupied_bytes = min(attributes.stored_bytes, attributes.size)
-    return -(-occupied_bytes // SECTOR_BYTES)
+    """st_blocks."""
+    return occupied_bytes(attributes.size, attributes.stored_bytes) // SECTOR_BYTES
 
 
 class StatfsFigures(NamedTuple):

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from ....fs.messages.meta import DirectoryEntry
 from ...vfs.interface import Known
 from ..nodeids import node_in
+from ..st_ino import LIVE_END, Numbering, st_ino_of
 from ..translation import FORMAT_BITS
 from . import structures as s
 from .replies import entry_fields
@@ -27,10 +28,13 @@ class Listing:
     ``inodes``: those of which the kernel counts a lookup. ``names``: those that it may cache.
     """
 
-    def __init__(self, room_bytes: int, *, plus: bool, mode: int = 0) -> None:
+    def __init__(
+        self, room_bytes: int, *, plus: bool, mode: int = 0, numbering: Numbering = st_ino_of
+    ) -> None:
         self._buffer = bytearray(room_bytes)
         self._plus = plus
         self._mode = mode
+        self._numbering = numbering
         self._used = 0
         self.inodes: list[int] = []
         self.names: list[bytes] = []
@@ -41,17 +45,17 @@ class Listing:
 
     def add_dot(self, name: bytes, inode: int, cookie: int) -> bool:
         """Add ``.`` or ``..``, with the inode number only; whether it fitted."""
-        start = self._used
+        start, d_ino = self._used, self._numbering(inode)
         if self._plus:
             end = start + PLUS_BYTES + 8
             if end > len(self._buffer):
                 return False
-            _put_plus(self._buffer, start, *_NOT_AN_INODE, inode, cookie, len(name), DT_DIR)
+            _put_plus(self._buffer, start, *_NOT_AN_INODE, d_ino, cookie, len(name), DT_DIR)
         else:
             end = start + PLAIN_BYTES + 8
             if end > len(self._buffer):
                 return False
-            _put_plain(self._buffer, start, inode, cookie, len(name), DT_DIR)
+            _put_plain(self._buffer, start, d_ino, cookie, len(name), DT_DIR)
         self._put_name(name, end - 8, end)
         return True
 
@@ -66,7 +70,7 @@ class Listing:
         self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int
     ) -> None:
         buffer, used, inodes, names = self._buffer, self._used, self.inodes, self.names
-        room, mode = len(buffer), self._mode
+        room, mode, numbering = len(buffer), self._mode, self._numbering
         for entry, known in entries:
             name = entry.name
             length = len(name)
@@ -75,16 +79,17 @@ class Listing:
             if end > room:
                 break
             attributes = known.attributes
-            fields = entry_fields(known)
+            inode = attributes.inode
+            fields = entry_fields(known, numbering)
             if attributes.caching:  # it may have another mode, which only a lookup handles
                 fields = _NOT_AN_INODE
             elif mode:
-                fields = (node_in(mode, attributes.inode), *fields[1:])
+                fields = (node_in(mode, inode), *fields[1:])
             _put_plus(
                 buffer,
                 used,
                 *fields,
-                attributes.inode,
+                inode if inode < LIVE_END else numbering(inode),
                 entry.cookie + cookies_before,
                 length,
                 FORMAT_BITS[attributes.kind] >> 12,
@@ -92,7 +97,7 @@ class Listing:
             buffer[at : at + length] = name
             used = end
             if fields[0]:
-                inodes.append(attributes.inode)
+                inodes.append(inode)
                 if known.entry_trust_ms:
                     names.append(name)
         self._used = used
@@ -109,7 +114,9 @@ class Listing:
                 break
             kind = FORMAT_BITS[attributes.kind] >> 12
             cookie = entry.cookie + cookies_before
-            _put_plain(self._buffer, start, attributes.inode, cookie, length, kind)
+            inode = attributes.inode
+            d_ino = inode if inode < LIVE_END else self._numbering(inode)
+            _put_plain(self._buffer, start, d_ino, cookie, length, kind)
             self._put_name(entry.name, at, end)
 
     def _put_name(self, name: bytes, at: int, end: int) -> None:

@@ -4,17 +4,13 @@ Each function gives one whole message, its header included, as the kernel wants 
 only a reply that carries a payload is two buffers, so that the payload is not copied.
 """
 
-from ....fs.attributes import Attributes
+from ....fs.attributes import SECTOR_BYTES, Attributes
 from ....fs.codec import Buffer
 from ....fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ....fs.messages.meta import Space
 from ...vfs.interface import Known, LockRange, Opened, OpenedDirectory
-from ..translation import (
-    FORMAT_BITS,
-    SECTOR_BYTES,
-    STATFS_UNIT_BYTES,
-    statfs_figures,
-)
+from ..st_ino import LIVE_END, Numbering, st_ino_of
+from ..translation import FORMAT_BITS, STATFS_UNIT_BYTES, statfs_figures
 from . import structures as s
 from .opcodes import F_RDLCK, F_UNLCK, F_WRLCK, OFFSET_MAX, OpenReplyFlag
 
@@ -54,13 +50,12 @@ def with_payload(unique: int, payload: Buffer) -> list[Buffer]:
     return [_out_header(OUT_BYTES + len(payload), 0, unique), payload]
 
 
-def attr_fields(attributes: Attributes) -> tuple[int, ...]:
+def attr_fields(attributes: Attributes, numbering: Numbering = st_ino_of) -> tuple[int, ...]:
     """struct fuse_attr."""
-    size = attributes.size
-    stored = attributes.stored_bytes
+    inode, size, stored = attributes.inode, attributes.size, attributes.stored_bytes
     atime, mtime, ctime = attributes.atime_ns, attributes.mtime_ns, attributes.ctime_ns
     return (
-        attributes.inode,
+        inode if inode < LIVE_END else numbering(inode),
         size,
         -(-(stored if stored < size else size) // SECTOR_BYTES),  # blocks_of, without the call
         atime // NS_PER_S,
@@ -79,7 +74,7 @@ def attr_fields(attributes: Attributes) -> tuple[int, ...]:
     )
 
 
-def entry_fields(known: Known) -> tuple[int, ...]:
+def entry_fields(known: Known, numbering: Numbering = st_ino_of) -> tuple[int, ...]:
     """struct fuse_entry_out. Inode numbers are never used twice: the generation is 0."""
     attributes, attributes_ms, entry_ms, node = known
     inode, size, stored = attributes.inode, attributes.size, attributes.stored_bytes
@@ -92,7 +87,7 @@ def entry_fields(known: Known) -> tuple[int, ...]:
         entry_ms % MS_PER_S * NS_PER_MS,
         attributes_ms % MS_PER_S * NS_PER_MS,
         # From here on attr_fields again: a listing of thousands is a tenth faster without the call.
-        inode,
+        inode if inode < LIVE_END else numbering(inode),
         size,
         -(-(stored if stored < size else size) // SECTOR_BYTES),
         atime // NS_PER_S,
@@ -111,12 +106,12 @@ def entry_fields(known: Known) -> tuple[int, ...]:
     )
 
 
-def entry(unique: int, known: Known) -> bytes:
+def entry(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     """LOOKUP, MKNOD, MKDIR, SYMLINK, LINK: struct fuse_entry_out."""
-    return _entry(ENTRY_BYTES, 0, unique, *entry_fields(known))
+    return _entry(ENTRY_BYTES, 0, unique, *entry_fields(known, numbering))
 
 
-def attr(unique: int, known: Known) -> bytes:
+def attr(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     """GETATTR, SETATTR: struct fuse_attr_out."""
     attributes, trust_ms, _, _ = known
     return _attr(
@@ -125,7 +120,7 @@ def attr(unique: int, known: Known) -> bytes:
         unique,
         trust_ms // MS_PER_S,
         trust_ms % MS_PER_S * NS_PER_MS,
-        *attr_fields(attributes),
+        *attr_fields(attributes, numbering),
     )
 
 
