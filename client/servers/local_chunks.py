@@ -5,11 +5,16 @@ blocks (``LocateChunk``). A read without it saves two wake-ups and two copies. W
 for one data version of the file, as long as this client does not write to the chunk. Whatever is
 not as expected is left to the chunkserver: a file that cannot be opened, a damaged block, bytes
 that a slow disk would have to bring.
+
+An open file keeps its disk space after the chunkserver has deleted it. So ``close_deleted_forever``
+closes such files.
 """
 
 from array import array
 from collections import OrderedDict
 from typing import NamedTuple
+
+import trio
 
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.codec import Buffer
@@ -21,12 +26,18 @@ READS_MIN = 4
 """After so many reads of a chunk from the server, it is asked for the file. Each file costs a
 descriptor here, and a request."""
 FILES_MAX = 64
+CHECK_INTERVAL_MS = 1_000
+CHECKS_MAX = 60
+"""A file is closed after so many checks even if its path exists: that may lead to a new replica."""
 
 
 class _LocalChunk(NamedTuple):
-    """``version``: the data version of the file that the chunk belongs to."""
+    """``version``: the data version of the file that the chunk belongs to. ``last_check``: the
+    number of the check that closes it."""
 
     version: int
+    path: str
+    last_check: int
     file: File
     start: int
     length: int
@@ -61,6 +72,8 @@ class LocalChunks:
         self._disk = disk
         self._chunks: OrderedDict[int, _LocalChunk] = OrderedDict()
         self._reads: OrderedDict[int, int] = OrderedDict()
+        self._checks = 0
+        self._opened = trio.Event()
 
     def read(self, handle: int, version: int, offset: int, length: int) -> Buffer | None:
         """Bytes of a chunk of a file at this data version; None: ask the chunkserver."""
@@ -91,14 +104,18 @@ class LocalChunks:
         folder, _, name = told.path.rpartition("/")
         if not folder.startswith("/") or ".." in folder.split("/") or name != f"{handle:016x}":
             return  # the server was started with a relative path, or this is no chunk
+        path = told.path.lstrip("/")
         try:
-            file = self._disk.open(told.path.lstrip("/"))
+            file = self._disk.open(path)
         except TideError:
             return  # of another user, or in another container
         table = array("Q")
         table.frombytes(sums)
         self.forget(handle)
-        self._chunks[handle] = _LocalChunk(version, file, told.start, told.length, table)
+        self._chunks[handle] = _LocalChunk(
+            version, path, self._checks + CHECKS_MAX, file, told.start, told.length, table
+        )
+        self._opened.set()
         if len(self._chunks) > FILES_MAX:
             self.forget(next(iter(self._chunks)))
 
@@ -113,6 +130,23 @@ class LocalChunks:
         chunk = self._chunks.pop(handle, None)
         if chunk is not None:
             chunk.file.close()
+
+    async def close_deleted_forever(self) -> None:
+        """Close the files that the chunkserver has deleted, until cancelled."""
+        while True:
+            if not self._chunks:
+                self._opened = trio.Event()
+                await self._opened.wait()
+            await trio.sleep(CHECK_INTERVAL_MS / 1000)
+            self._checks += 1
+            for handle in list(self._chunks):
+                chunk = self._chunks.get(handle)
+                if chunk and (
+                    self._checks >= chunk.last_check or not self._disk.exists(chunk.path)
+                ):
+                    self.forget(handle)
+                    self._reads.pop(handle, None)
+                    await trio.lowlevel.checkpoint()  # the close has freed the blocks: that is slow
 
     def close(self) -> None:
         """Close all files."""

@@ -1,5 +1,6 @@
 """A client on the same machine reads the files of chunks by itself, and never what is outdated."""
 
+import os
 import random
 from types import SimpleNamespace
 
@@ -8,7 +9,7 @@ import trio
 from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
 from tidefs.client.servers.counters import Counters
-from tidefs.client.servers.local_chunks import LocalChunks
+from tidefs.client.servers.local_chunks import CHECK_INTERVAL_MS, CHECKS_MAX, LocalChunks
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ChunkFile
@@ -128,6 +129,32 @@ def test_only_chunk_files_are_opened(path):
     chunks = LocalChunks(SimpleNamespace(open=opened.append))
     chunks.found(HANDLE, 1, ChunkFile(path.format(f"{HANDLE:016x}"), 0, 10), b"")
     assert opened == []
+    assert chunks.read(HANDLE, 1, 0, 10) is None
+
+
+def is_open(path):
+    """Whether this process has a file open that has or had this path."""
+    links = (os.path.realpath(f"/proc/self/fd/{number}") for number in os.listdir("/proc/self/fd"))
+    return any(link.startswith(str(path)) for link in links)
+
+
+@pytest.mark.parametrize(("is_replaced", "checks"), [(False, 1), (True, CHECKS_MAX)])
+async def test_the_file_of_a_deleted_chunk_is_closed(
+    tmp_path, nursery, autojump_clock, is_replaced, checks
+):
+    path = tmp_path / f"{HANDLE:016x}"
+    path.touch()
+    chunks = LocalChunks(RealDisk("/"))
+    nursery.start_soon(chunks.close_deleted_forever)
+    await trio.sleep(1000)
+    chunks.found(HANDLE, 1, ChunkFile(str(path), 0, 0), b"")
+    await trio.sleep(2.5 * CHECK_INTERVAL_MS / 1000)
+    assert is_open(path)
+    path.unlink()
+    if is_replaced:
+        path.touch()
+    await trio.sleep(checks * CHECK_INTERVAL_MS / 1000)
+    assert not is_open(path)
     assert chunks.read(HANDLE, 1, 0, 10) is None
 
 
