@@ -158,6 +158,7 @@ async def open_client(
         overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(ports, servers or meta, connections, identity.host)
+    tasks.start_soon(chunks.run)
     environment = Environment(
         servers or meta,
         chunks,

@@ -95,6 +95,10 @@ class ChunkClient:
         found = self._capabilities
         return (not write and found.get((handle, False))) or found.get((handle, True), b"")
 
+    async def run(self) -> None:
+        """Close the files of deleted chunks, until cancelled."""
+        await self._local.close_deleted_forever()
+
     def close(self) -> None:
         """Close the files that are open."""
         self._local.close()
