@@ -39,6 +39,8 @@ class MountOptions(NamedTuple):
     """Else the volume may have another one."""
     volume: str = ""
     """Which one to mount; empty: all of the tree."""
+    snapshot: str = ""
+    """PATH@NAME of the snapshot to mount; empty: the live files."""
     timeout_ms: int | None = None
     """How long a request may take on a soft mount; None: hard, it waits for ever."""
     cache_bytes: int | None = None
@@ -71,6 +73,23 @@ class MountOptions(NamedTuple):
     fscontext: str = ""
     defcontext: str = ""
     rootcontext: str = ""
+
+
+class SnapshotName(NamedTuple):
+    """A directory, from the root of the file system, and the name of one of its snapshots."""
+
+    path: str
+    name: str
+
+
+def snapshot_names(text: str) -> list[SnapshotName]:
+    """All ways to read PATH@NAME, since both parts may contain ``@``. The shortest path is first."""
+    splits = (SnapshotName(text[:at], text[at + 1 :]) for at in range(len(text)) if text[at] == "@")
+    return [
+        one
+        for one in splits
+        if one.path and "/" not in one.name and one.name not in ("", ".", "..")
+    ]
 
 
 _FSYNCS = {"local": False, "publish": True}
@@ -108,6 +127,14 @@ def _absolute(text: str) -> str:
     return text
 
 
+def _snapshot(text: str) -> str:
+    if not snapshot_names(text):
+        raise TideError(Code.INVALID, "write PATH@NAME, such as /work@monday or /@monday")
+    if ".." in snapshot_names(text)[0].path.split("/"):
+        raise TideError(Code.INVALID, "write PATH from the root of the file system, without ..")
+    return text
+
+
 def _fsync_named(text: str) -> bool:
     if text not in _FSYNCS:
         raise TideError(Code.INVALID, f"there are {', '.join(_FSYNCS)}")
@@ -134,6 +161,9 @@ LABELS = ("context", "fscontext", "defcontext", "rootcontext")
 OPTIONS: dict[str, _Option] = {
     "mode": _Option("mode", mode_named, None, "what is promised to whom (tidefs mount --mode)"),
     "volume": _Option("volume", str, None, "mount this part of it only (tidefs volume)"),
+    "snapshot": _Option(
+        "snapshot", _snapshot, None, "mount the snapshot PATH@NAME, read-only; same as --snapshot"
+    ),
     "hard": _Option("timeout_ms", None, None, "wait for unreachable servers for ever (default)"),
     "soft": _Option(
         "timeout_ms", None, SOFT_TIMEOUT_MS, "give up with ETIMEDOUT after timeout=, or 60s"
@@ -196,6 +226,13 @@ OPTIONS: dict[str, _Option] = {
 _TOGETHER = {"soft", "timeout"}
 """They set the same thing, the second one more exactly."""
 
+_NOT_WITH_SNAPSHOT = {
+    "volume": "PATH starts at the root of the file system, and so selects the volume",
+    "mode": "a snapshot never changes, so it has no consistency mode",
+    "cache_dir": "a snapshot is cached in memory only",
+    **dict.fromkeys(("rw", "fsync", "writeback"), "a snapshot is read-only"),
+}
+
 
 def split_words(texts: Iterable[str]) -> list[str]:
     """The words between commas; within double quotes a comma is part of the word (mount(8))."""
@@ -203,15 +240,22 @@ def split_words(texts: Iterable[str]) -> list[str]:
     return [word.strip() for word in words if word.strip()]
 
 
-def parse_options(texts: Iterable[str], *, mode: str | None = None) -> MountOptions:
-    """``texts`` are comma-separated words, as after ``-o``. ``mode`` is the ``--mode`` option.
+def parse_options(
+    texts: Iterable[str], *, mode: str | None = None, snapshot: str | None = None
+) -> MountOptions:
+    """``texts`` are comma-separated words, as after ``-o``. ``mode`` and ``snapshot`` are the
+    options ``--mode`` and ``--snapshot``.
 
     INVALID names the word that is wrong, why, and what there is.
     """
     words = split_words(texts)
     given: dict[str, str] = {} if mode is None else {"mode": mode}
+    if snapshot is not None:
+        given["snapshot"] = snapshot
     for word in words:
         name, _, value = word.partition("=")
+        if name == "snapshot" and value.startswith('"') and value.endswith('"'):
+            value = value[1:-1]
         option = OPTIONS.get(name)
         if option is None:
             raise TideError(
@@ -233,7 +277,17 @@ def parse_options(texts: Iterable[str], *, mode: str | None = None) -> MountOpti
     for name, option in OPTIONS.items():
         if name in given:
             fields[option.field] = _value(name, option, given[name])
-    return MountOptions(**fields, is_mode_asked="mode" in given)
+    options = MountOptions(**fields, is_mode_asked="mode" in given)
+    return _for_snapshot(options, given) if options.snapshot else options
+
+
+def _for_snapshot(options: MountOptions, given: Iterable[str]) -> MountOptions:
+    for name in given:
+        if reason := _NOT_WITH_SNAPSHOT.get(name):
+            raise TideError(Code.INVALID, f"{name} cannot be combined with snapshot: {reason}")
+    if options.driver is DriverName.PYFUSE3:
+        raise TideError(Code.INVALID, "driver=pyfuse3 cannot mount a snapshot: omit that option")
+    return options._replace(read_only=True)
 
 
 def _contradict(one: str, other: str) -> bool:

@@ -18,6 +18,7 @@ from ..vfs.interface import Driver, FileSystem, KernelCaches
 from .attach import attach, check_rights, words_of
 from .directory_modes import OpenMode
 from .kernel_driver import KernelDriver
+from .st_ino import live_st_ino_of, st_ino_of
 
 
 class MountedDriver(Driver, Protocol):
@@ -87,20 +88,24 @@ def open_driver(name: DriverName, file_system: FileSystem, place: Place) -> Open
 
 def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
     device = attach(place.point, place.name, place.options)
+    mode, numbering = place.options.mode, st_ino_of
+    if place.options.snapshot:  # the kernel never has to forget anything
+        mode, numbering = mode._replace(promises=False), live_st_ino_of
     driver = KernelDriver(
         file_system,
         device,
         place.point,
-        mode=place.options.mode,
+        mode=mode,
         open_mode=place.open_mode,
         root=place.root,
+        numbering=numbering,
     )
     return Opened(driver, driver.caches)
 
 
 def _open_pyfuse3(file_system: FileSystem, place: Place) -> Opened:
     if place.root != ROOT:
-        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 mounts no volume by itself")
+        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 mounts no volume or snapshot by itself")
     if problem := _pyfuse3_problem():
         raise TideError(Code.NOT_SUPPORTED, problem)
     from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.access.keyring import client_network
+from ...fs.attributes import Attributes
 from ...fs.discovery.members import Readdress
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -40,6 +41,8 @@ from .control import Control
 from .point import check_machine, free_point
 from .progress import Progress
 from .remembered import compare, note_end
+from .snapshot_search import find_snapshot
+from .snapshot_view import SnapshotView
 from .status_file import StatusFile
 from .watchdog import watchdog
 
@@ -58,7 +61,7 @@ class MountRequest(NamedTuple):
     readdress: Readdress | None = None
     """Returns the present ``addresses``, where they may change."""
     root: int = ROOT
-    """The inode at the mount point."""
+    """The inode at the mount point; for a snapshot, the highest directory that may be used."""
     identity: Path | None = None
     """The folder with the identity for the ports of the servers; None: the user may have one."""
 
@@ -211,9 +214,13 @@ class _Mounting:
         self._progress = progress
         self._ports = ports
         self._reasons: list[str] = []
+        self._snapshot: Attributes | None = None
+        """The root of the snapshot, if the mount shows one."""
 
     async def serve(self) -> None:
         """NOT_SUPPORTED, with all reasons, when no driver works here."""
+        if text := self._request.options.snapshot:
+            self._snapshot = await find_snapshot(self._clients.own.meta, self._request.root, text)
         for name in candidates(self._request.options):
             try:
                 await self._serve_with(name)
@@ -226,13 +233,21 @@ class _Mounting:
                 return
         raise TideError(Code.NOT_SUPPORTED, "; ".join(self._reasons))
 
-    async def _serve_with(self, name: DriverName) -> None:
-        """NOT_SUPPORTED when this driver cannot be used here."""
+    def _open_driver(self, name: DriverName) -> MountedDriver:
         point, options, vfs = self._request.point, self._request.options, self._clients.own.vfs
+        if self._snapshot is not None:
+            place = Place(point, self._request.name, options, self._snapshot.inode)
+            view = SnapshotView(vfs, self._snapshot, options.snapshot)
+            return open_driver(name, view, place).driver
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._clients.open_mode
         place = Place(point, self._request.name, options, self._request.root, open_mode)
         driver, vfs.kernel = open_driver(name, vfs, place)
+        return driver
+
+    async def _serve_with(self, name: DriverName) -> None:
+        """NOT_SUPPORTED when this driver cannot be used here."""
+        point, driver = self._request.point, self._open_driver(name)
         mount = mountinfo.mount_at(point)
         if mount is not None:
             self._progress.status_file = StatusFile(mount, name)

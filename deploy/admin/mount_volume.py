@@ -38,7 +38,7 @@ def choose_volume(
 
     ``own``: the root of the only volume that this machine may use; 0: it may use all.
     ``identity``: see ``Way``."""
-    if options.is_mode_asked and not options.volume:
+    if options.snapshot or (options.is_mode_asked and not options.volume):
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 

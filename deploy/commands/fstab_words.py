@@ -36,6 +36,8 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
         for word in words
         if word not in NOT_OURS and word not in refused and not word.startswith(PREFIXES)
     ]
+    if any(word.startswith("snapshot=") for word in kept):
+        kept = [word for word in kept if word != "rw"]  # mount(8) adds it unless it was told "ro"
     if sloppy:
         kept = [word for word in kept if word.partition("=")[0] in OPTIONS]
     return kept, refused

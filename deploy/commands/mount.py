@@ -37,7 +37,7 @@ from ..admin.sources import HELP, Source, parse_source
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster, resolved
-from ..local_cluster.folder import os_failures
+from ..local_cluster.folder import is_cluster, os_failures
 from ..local_cluster.mount_refs import REFS_FOLDER, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
@@ -61,6 +61,12 @@ log = logging.getLogger(__name__)
     f" docs/semantics.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
 )
 @click.option("--volume", metavar="NAME", help="Mount only this volume (see `tidefs volume`).")
+@click.option(
+    "--snapshot",
+    metavar="PATH@NAME",
+    help="Mount the snapshot NAME of the directory PATH, read-only, with the inode numbers of the"
+    " live files. PATH starts at the root of the file system.",
+)
 @click.option("-o", "words", metavar="OPTIONS", multiple=True, help="Mount options, see below.")
 @click.option("--foreground", is_flag=True, help="Run in the foreground until the unmount.")
 @click.option("--ready-descriptor", type=int, hidden=True)
@@ -71,6 +77,7 @@ def mount(
     mount_point: str,
     mode: str | None,
     volume: str | None,
+    snapshot: str | None,
     words: tuple[str, ...],
     foreground: bool,
     ready_descriptor: int | None,
@@ -80,7 +87,7 @@ def mount(
     """Check the arguments before anything is created or started."""
     if volume is not None:
         words = (*words, f"volume={volume}")
-    options = _options(words, mode, unless_told)
+    options = _options(words, mode, snapshot, unless_told)
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
     if token is not None:
@@ -90,6 +97,8 @@ def mount(
         options = options._replace(read_only=True)
     if source.folder is not None:
         source = Source(resolved(source.folder), [])
+    if options.snapshot:
+        check_made(source)
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
@@ -109,9 +118,11 @@ def mount(
             how = "--mode" if options.is_mode_asked else "--unless-told"
             asked = [how, chosen.mode.name, "--root", str(chosen.root)]
             asked += [f"-o{word}" for word in words]
+            asked += [] if snapshot is None else [f"--snapshot={snapshot}"]
             _serve_in_background([name, point, *asked], _log_of(source, point))
-            only = ", read-only, as this machine may change nothing" * limits.read_only
-            click.echo(f"mounted {name} on {point} ({chosen.mode.name}{only})")
+            is_limited = limits.read_only and not options.snapshot
+            only = ", read-only, as this machine may change nothing" * is_limited
+            click.echo(f"mounted {name} on {point} ({_shown(options)}{only})")
             if chosen.mode.disconnects:
                 _say_what_waits(point)
             else:
@@ -119,10 +130,29 @@ def mount(
             click.echo(f"unmount with: tidefs umount {point}")
 
 
-def _options(words: tuple[str, ...], mode: str | None, unless_told: str | None) -> MountOptions:
+def _shown(options: MountOptions) -> str:
+    """What kind of mount it is, for a message."""
+    if options.snapshot:
+        return f"snapshot {click.format_filename(options.snapshot)}, read-only"
+    return options.mode.name
+
+
+def check_made(source: Source) -> None:
+    """Failure(FOREIGN) when the source is a directory without a cluster."""
+    if source.folder is not None and not is_cluster(source.folder):
+        raise Failure(
+            Exit.FOREIGN,
+            f"there is no file system in {source.folder}: create one with `tidefs up"
+            f" {source.folder}`, unless its disk is just not mounted yet",
+        )
+
+
+def _options(
+    words: tuple[str, ...], mode: str | None, snapshot: str | None, unless_told: str | None
+) -> MountOptions:
     """Parse the mount options, and warn if the requested driver is missing. Failure(USAGE)."""
     try:
-        options = parse_options(words, mode=mode)
+        options = parse_options(words, mode=mode, snapshot=snapshot)
         if unless_told is not None:
             options = options._replace(mode=mode_named(unless_told))
     except TideError as error:
@@ -198,7 +228,7 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
 
     def on_ready() -> None:
         if ready_descriptor is None:
-            say(f"mounted {request.name} on {request.point} ({options.mode.name})")
+            say(f"mounted {request.name} on {request.point} ({_shown(options)})")
         else:
             os.write(ready_descriptor, b"mounted\n")
             os.close(ready_descriptor)

@@ -20,15 +20,16 @@ from ... import __version__
 from ...client.fuse import mountinfo
 from ...client.mount import status_file
 from ...client.mount.point import check_machine, free_point
+from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
-from ...client.options import parse_options
+from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
 from ..admin.sources import Source, parse_source
 from ..cli import tidefs
 from ..console import say
 from ..exits import Exit, Failure, failure_of
-from ..local_cluster.folder import is_cluster
 from .fstab_words import own_options
+from .mount import check_made
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 """mount(8), exit status."""
@@ -64,12 +65,15 @@ def mount(
     for word, remedy in refused.items():
         raise Failure(Exit.USAGE, f"-o {word}: {remedy}")
     source = parse_source(source_text)
-    _check_made(source)
+    check_made(source)
+    snapshot = _parsed(kept).snapshot
     if _stays_mounted(source, mount_point):
+        _check_shown(mount_point, snapshot)
         say(f"tidefs: {source_text} is mounted on {mount_point} already")
         return
     if fake:
-        _try(kept, mount_point)
+        check_machine()
+        trio.run(free_point, mount_point)
         return
     with _only_if(verbose):
         tidefs(
@@ -105,28 +109,24 @@ def umount(
         click.echo(f"umount: {mount_point} unmounted")
 
 
-def _try(words: list[str], mount_point: str) -> None:
-    """Check everything, but do not mount."""
+def _parsed(words: list[str]) -> MountOptions:
     try:
-        parse_options(words)
+        return parse_options(words)
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
-    check_machine()
-    trio.run(free_point, mount_point)
+
+
+def _check_shown(mount_point: str, snapshot: str) -> None:
+    """Failure when an existing mount shows another snapshot than this one (empty: live files)."""
+    shown = snapshot_shown(mount_point) or ""
+    if shown != snapshot:
+        what = f"the snapshot {shown}" if shown else "the live files"
+        raise Failure(Exit.WRONG, f"{mount_point} shows {what}: unmount it first")
 
 
 def _refuse_namespace(namespace: str | None) -> None:
     if namespace is not None:
         raise Failure(Exit.USAGE, f"-N {namespace}: use nsenter(1) to mount in another namespace")
-
-
-def _check_made(source: Source) -> None:
-    if source.folder is not None and not is_cluster(source.folder):
-        raise Failure(
-            Exit.FOREIGN,
-            f"there is no file system in {source.folder}: create one with `tidefs up"
-            f" {source.folder}`, unless its disk is just not mounted yet",
-        )
 
 
 def _stays_mounted(source: Source, mount_point: str) -> bool:

@@ -1,0 +1,188 @@
+"""The file system of a mount that shows one snapshot.
+
+Nothing in a snapshot changes, so the kernel may cache all of it for ever. But a snapshot can be
+removed, and a later one can get its number, and so its inode numbers. Therefore each answer is
+followed by a check that the root of the snapshot is still the same. That needs no request while the
+root is promised, because the servers recall the promise before they remove the snapshot.
+"""
+
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
+
+from ...fs.attributes import Attributes
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import DirectoryEntry, Space
+from ...fs.snapshot_inodes import split
+from ..servers.future import settled, then
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.interface import FileSystem, Known, Opened, OpenedDirectory
+from .snapshot_xattr import SNAPSHOT_XATTR
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+FOREVER_MS = 100 * 365 * 24 * 3_600_000
+
+
+class SnapshotView:
+    """Implements ``FileSystem``, for a read-only mount. After the removal of the snapshot all reads
+    fail with STALE_HANDLE."""
+
+    def __init__(self, vfs: FileSystem, root: Attributes, name: str) -> None:
+        """``root``: of the snapshot. ``name``: PATH@NAME."""
+        self._vfs = vfs
+        self._root = _for_ever(Known(root, 0, 0))
+        self._name = name
+        self._is_removed = False
+
+    def __getattr__(self, name: str) -> Any:
+        """The operations that return nothing from the snapshot."""
+        return getattr(self._vfs, name)
+
+    # --- reads
+
+    def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
+        root = self._root.attributes.inode
+        if split(parent)[0] != split(root)[0]:  # a file handle from another mount
+            raise TideError(Code.STALE_HANDLE, f"inode {parent} is not in {self._name}")
+        if name != b"..":
+            return then(self._checked(self._vfs.lookup, parent, name), _for_ever)
+        if parent == root:
+            return self._root
+        return self._parent(parent)
+
+    async def _parent(self, directory: int) -> Known:
+        """A driver lists a directory as empty if its parent is STALE_HANDLE. A backup would then
+        succeed without the files."""
+        try:
+            return _for_ever(await settled(self._checked(self._vfs.lookup, directory, b"..")))
+        except TideError as error:
+            if self._is_removed:
+                raise TideError(Code.DEVICE_ERROR, error.detail) from None
+            raise
+
+    def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
+        if inode == self._root.attributes.inode:
+            return self._root  # also after the removal: commands stat the mount point
+        return then(self._checked(self._vfs.getattr, inode, handle), _for_ever)
+
+    def readlink(self, inode: int) -> MaybeAwaitable[bytes]:
+        return self._checked(self._vfs.readlink, inode)
+
+    def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
+        if name == SNAPSHOT_XATTR:
+            return os.fsencode(self._name)
+        return self._checked(self._vfs.getxattr, inode, name)
+
+    def listxattr(self, inode: int) -> MaybeAwaitable[list[bytes]]:
+        return self._checked(self._vfs.listxattr, inode)
+
+    def open(
+        self, inode: int, flags: int, *, kill_privileges: bool = False
+    ) -> MaybeAwaitable[Opened]:
+        opening = self._checked(
+            self._vfs.open, inode, flags, undo=lambda opened: self._vfs.release(opened.handle)
+        )
+        return then(opening, lambda opened: Opened(opened.handle, keep_cache=True, direct_io=False))
+
+    def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
+        return self._checked(self._vfs.read, handle, offset, length)
+
+    def lseek(self, handle: int, offset: int, whence: int) -> MaybeAwaitable[int]:
+        return self._checked(self._vfs.lseek, handle, offset, whence)
+
+    def opendir(self, inode: int) -> MaybeAwaitable[OpenedDirectory]:
+        opening = self._checked(
+            self._vfs.opendir, inode, undo=lambda opened: self._vfs.releasedir(opened.handle)
+        )
+        return then(opening, lambda opened: opened._replace(keep_listing=True, cache_listing=True))
+
+    def readdir(
+        self, handle: int, cookie: int
+    ) -> MaybeAwaitable[Iterable[tuple[DirectoryEntry, Known]]]:
+        listing = self._checked(self._vfs.readdir, handle, cookie)
+        return then(listing, lambda found: ((entry, _for_ever(known)) for entry, known in found))
+
+    def statfs(self, inode: int) -> MaybeAwaitable[Space]:
+        """The space of the volume of the live directory."""
+        return self._vfs.statfs(split(self._root.attributes.inode)[1])
+
+    # --- the check
+
+    def _checked(
+        self,
+        call: Callable[..., MaybeAwaitable[T]],
+        *arguments: object,
+        undo: Callable[[T], MaybeAwaitable[None]] = lambda answer: None,
+    ) -> MaybeAwaitable[T]:
+        """The outcome of a call, if the snapshot still exists afterwards. An error is checked too:
+        NO_ENTRY must not stand for a removed snapshot. ``undo`` releases an unused answer."""
+        self._raise_if_removed()
+
+        def answered(answer: T) -> MaybeAwaitable[T]:
+            checking = self._check()
+            return answer if checking is None else _answer_after(checking, answer, undo)
+
+        def failed(error: TideError) -> Awaitable[T]:
+            checking = self._check()
+            if checking is None:
+                raise error
+            return _error_after(checking, error)
+
+        try:
+            coming = call(*arguments)
+        except TideError as error:
+            return failed(error)
+        return then(coming, answered, failed)
+
+    def _check(self) -> Awaitable[None] | None:
+        """None: the snapshot is known to exist. What is returned raises if it does not."""
+        now = self._vfs.getattr(self._root.attributes.inode, None)
+        if isinstance(now, Known) and self._is_same(now):
+            return None
+        return self._check_later(now)
+
+    async def _check_later(self, coming: MaybeAwaitable[Known]) -> None:
+        try:
+            exists = self._is_same(await settled(coming))
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+            exists = False
+        if not exists and not self._is_removed:
+            self._is_removed = True
+            log.error("snapshot %s was removed: reads fail with ESTALE; unmount it", self._name)
+        self._raise_if_removed()
+
+    def _is_same(self, root: Known) -> bool:
+        """The removal of a snapshot raises the change counter of its directory, so each later
+        snapshot has another one. The vfs shows a directory that is gone without links."""
+        return root.attributes.change == self._root.attributes.change and root.attributes.links > 0
+
+    def _raise_if_removed(self) -> None:
+        if self._is_removed:
+            raise TideError(Code.STALE_HANDLE, f"snapshot {self._name} was removed")
+
+
+def _for_ever(known: Known) -> Known:
+    return Known(known.attributes, FOREVER_MS, FOREVER_MS)
+
+
+async def _answer_after(
+    checking: Awaitable[None], answer: T, undo: Callable[[T], MaybeAwaitable[None]]
+) -> T:
+    try:
+        await checking
+    except BaseException:
+        await settled(undo(answer))
+        raise
+    return answer
+
+
+async def _error_after(checking: Awaitable[None], error: TideError) -> Any:
+    await checking
+    raise error

@@ -1,0 +1,14 @@
+"""The extended attribute that names the snapshot of a mount. Commands import this without trio."""
+
+import os
+
+SNAPSHOT_XATTR = b"user.tidefs.snapshot"
+"""Its value is PATH@NAME. It is in no listing."""
+
+
+def snapshot_shown(point: str) -> str | None:
+    """PATH@NAME of the snapshot that is mounted on a mount point; None: it shows live files."""
+    try:
+        return os.fsdecode(os.getxattr(point, SNAPSHOT_XATTR))
+    except OSError:
+        return None
