@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from ...client.fuse.st_ino import inode_of
 from ...fs import linux
 from ...fs.snapshot_inodes import NAME, split
 from ..exits import Exit, Failure
@@ -161,8 +162,8 @@ def _is_same(here: Path, there: Path) -> bool:
     """Whether something is as in the snapshot. Every change of an inode sets its ctime; what was
     restored has another one, and must be looked at."""
     now, then = here.lstat(), there.lstat()
-    _, inode = split(then.st_ino)
-    if (now.st_ino, now.st_ctime_ns) == (inode, then.st_ctime_ns):
+    inode = inode_of(then.st_ino)
+    if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
         return True
     if _seen(now) != _seen(then) or _xattrs(here) != _xattrs(there):
         return False

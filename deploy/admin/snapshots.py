@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ...client.fuse import mountinfo
+from ...client.fuse.st_ino import inode_of
 from ...client.mount import status_file
+from ...client.mount.snapshot_xattr import snapshot_shown
 from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import (
     CreateSnapshot,
@@ -62,9 +64,10 @@ def place_of(path: Path) -> Place:
         raise Failure(Exit.WRONG, f"{path}: {error.strerror}") from None
     if mount is None or not path.is_dir():
         raise Failure(Exit.WRONG, f"{path} is not a directory: name the one that it is in")
-    if is_in_snapshot(status.st_ino):
+    inode = inode_of(status.st_ino)
+    if inode is None or is_in_snapshot(inode) or snapshot_shown(point):
         raise Failure(Exit.WRONG, f"{path} is in a snapshot: copy it to keep it for longer")
-    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), status.st_ino, mount)
+    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), inode, mount)
 
 
 def place_of_source(source: str) -> Place:
