@@ -83,7 +83,7 @@ class SnapshotName(NamedTuple):
 
 
 def snapshot_names(text: str) -> list[SnapshotName]:
-    """All ways to read PATH@NAME, since both parts may contain ``@``. The shortest path is first."""
+    """All ways to read PATH@NAME, shortest path first: both parts may contain ``@``."""
     splits = (SnapshotName(text[:at], text[at + 1 :]) for at in range(len(text)) if text[at] == "@")
     return [
         one

@@ -1,4 +1,4 @@
-"""Finds the snapshot that ``--snapshot PATH@NAME`` names, with requests that any client may send."""
+"""Finds the snapshot that ``--snapshot PATH@NAME`` names, also for a limited machine."""
 
 import os
 from collections.abc import Sequence
