@@ -6,6 +6,8 @@ followed by a check that the root of the snapshot is still the same. That needs 
 root is promised, because the servers recall the promise before they remove the snapshot.
 """
 
+from __future__ import annotations
+
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
