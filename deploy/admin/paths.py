@@ -1,6 +1,7 @@
 """Paths in a file system that is not mounted: from a path to its inode, and from inodes to paths.
 
-Paths begin at the root of the file system.
+Paths begin at the root of the file system. Names come from back references, one level of the tree
+after the other. Where the metaservers have none, the names are searched for.
 """
 
 import os
@@ -11,13 +12,16 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_LOOKED_AT_MAX
 from ...fs.messages.meta import Lookup
-from ...fs.messages.names import FindNames, FoundName
+from ...fs.messages.names import FindNames, FoundName, GetNames
 from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
 from .many import RequestSender, ask_each
 
 ROOT = 1
 SEARCHED_AT_ONCE = 10_000
 """A request has so many inodes at most."""
+ASKED_AT_ONCE = 512
+"""The inodes in one GetNames."""
+NO_BACK_REFERENCES = frozenset({Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED})
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
 
 
@@ -67,21 +71,25 @@ class Directories:
         self._snapshot = snapshot
         self._names: dict[int, FoundName | None] = {top: None}
         """The name of each directory that was looked for; None: it has none."""
+        self._has_back_references = True
 
     async def paths(self, directories: Iterable[int]) -> dict[int, bytes]:
         """The paths of those of the directories that exist, and are below the top."""
         wanted = level = set(directories)
         while level := {one for one in level if one not in self._names}:
-            found = await self._names_in_parents(sorted(level))
+            found = await self._back_references(sorted(level))
+            if found is None:
+                found = await self._names_in_parents(sorted(level))
             self._names |= dict.fromkeys(level) | {one.inode: one for one in found}
             level = {one.directory for one in found}
         return {one: path for one in wanted if (path := self._path(one)) is not None}
 
     async def names_of(self, inodes: Iterable[int]) -> dict[int, list[bytes]]:
-        """All paths of these inodes. This goes through all names in the file system."""
-        names: list[FoundName] = []
-        for wanted in _parts(sorted(set(inodes))):
-            names += await self._find(wanted)
+        """All paths of these inodes."""
+        wanted = sorted(set(inodes))
+        names = await self._back_references(wanted)
+        if names is None:
+            names = [name for part in _parts(wanted) for name in await self._find(part)]
         above = await self.paths(one.directory for one in names)
         found: dict[int, list[bytes]] = {}
         for one in names:
@@ -100,7 +108,27 @@ class Directories:
             directory = found.directory
         return b"".join(reversed(names.values()))
 
+    async def _back_references(self, inodes: list[int]) -> list[FoundName] | None:
+        """All names of these inodes; None: the metaservers have no back references."""
+        found: list[FoundName] = []
+        done = directory = cookie = 0
+        while self._has_back_references and done < len(inodes):
+            part = inodes[done : done + ASKED_AT_ONCE]
+            try:
+                page = await self._leader_client.ask(
+                    GetNames(part, self._snapshot, directory, cookie)
+                )
+            except TideError as error:
+                if error.code not in NO_BACK_REFERENCES:
+                    raise
+                self._has_back_references = False
+            else:
+                found += page.found
+                done, directory, cookie = done + page.done, page.directory, page.cookie
+        return found if self._has_back_references else None
+
     async def _find(self, wanted: list[int]) -> list[FoundName]:
+        """This goes through all names in the file system."""
         found: list[FoundName] = []
         directory, name, end = 0, b"", False
         while not end:

@@ -9,17 +9,22 @@ from pathlib import Path
 
 import click
 
+from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.meta import GetAttributes
+from ...fs.messages.names import GetNames
 from ...fs.messages.volumes import ListVolumes
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..admin.identities import issue_identities
 from ..admin.letting_in import ask, check_closed, let_in, reached_at
+from ..admin.paths import NO_SUCH_PATH, directory_path, inode_at
 from ..admin.rpc_client import run_with_client
 from ..admin.session import Session
 from ..admin.target import Target, observer_of, way_to
 from ..admin.volumes import named
-from ..console import count, say, table
+from ..console import count, on_one_line, say, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster
@@ -117,6 +122,12 @@ def issue(folder: Path, configs: tuple[str, ...]) -> None:
 @_name
 @click.option("--for", "duration", metavar="TIME", help="How long it may come, such as 12h or 30d.")
 @click.option("--volume", metavar="NAME", help="It may use only this volume.")
+@click.option(
+    "--path",
+    metavar="DIR",
+    help="It may use only this directory and what is below it. DIR is a path from the root of the"
+    " file system, not from a mount point.",
+)
 @click.option("--read-only", is_flag=True, help="It may change nothing.")
 @click.option(
     "--user",
@@ -128,6 +139,7 @@ def add(
     name: str,
     duration: str | None,
     volume: str | None,
+    path: str | None,
     read_only: bool,
     user: str | None,
 ) -> None:
@@ -136,17 +148,22 @@ def add(
     It prints the command to be typed there. Its token works once, and the machine remembers what it
     gets for it. With a NAME that has access already, the old access ends.
     """
+    if volume is not None and path is not None:
+        raise click.UsageError("give either --volume or --path")
+    if path == "":
+        raise click.UsageError("--path is empty: give a directory, such as /projects/web")
     target = Target(source)
     reached = reached_at(target)
     until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
     uid, groups = (ANY_USER, []) if user is None else _user(user)
 
     async def work(session: Session) -> str:
+        limit = 0 if volume is None else (await named(session, volume)).root
         access = Access(
             new_server_id(),
             name,
             until_s,
-            volume=0 if volume is None else (await named(session, volume)).root,
+            volume=limit if path is None else -await _directory_at(session, path),
             read_only=read_only,
             uid=uid,
             groups=groups,
@@ -155,6 +172,24 @@ def add(
 
     click.echo(f"on {name}, once:  tidefs mount {ask(target, work)} MOUNTPOINT")
     click.echo(f"later:  tidefs mount {reached} MOUNTPOINT")
+
+
+async def _directory_at(session: Session, path: str) -> int:
+    """The inode of a directory to which a machine can be limited."""
+    await session.ask(GetNames([]))  # fails until the metaservers can enforce the limit
+    try:
+        inode = await inode_at(session, path)
+    except TideError as error:
+        if error.code not in NO_SUCH_PATH:
+            raise
+        raise Failure(
+            Exit.WRONG, f"{path}: no such directory; give the path from the root of the file system"
+        ) from None
+    if is_in_snapshot(inode):
+        raise Failure(Exit.WRONG, f"{path} is in a snapshot or in the trash: give a live directory")
+    if (await session.ask(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
+        raise Failure(Exit.WRONG, f"{path} is not a directory; symbolic links are not followed")
+    return inode
 
 
 def _user(name: str) -> tuple[int, list[int]]:
@@ -185,10 +220,17 @@ def list_all(source: str) -> None:
         )
         return
     check_closed(target)
-    volumes = ask(target, lambda session: session.ask(ListVolumes())).volumes
-    names = {volume.root: volume.name for volume in volumes}
-    rows = [[access.name, _described(access), _limits(access, names)] for access in _all(target)]
+    rows = ask(target, _rows)
     click.echo("\n".join(table(rows)) if rows else "no other machine has access")
+
+
+async def _rows(session: Session) -> list[list[str]]:
+    names = {one.root: one.name for one in (await session.ask(ListVolumes())).volumes}
+    rows = []
+    for one in (await session.ask(ListAccess())).accesses:
+        path = await directory_path(session, one.directory) if one.directory else ""
+        rows.append([one.name, _described(one), _limits(one, names, path)])
+    return rows
 
 
 def _all(target: Target) -> list[Access]:
@@ -203,10 +245,12 @@ def _described(access: Access) -> str:
     return f"has not used its token; {ends}" if access.token else f"has access {ends}"
 
 
-def _limits(access: Access, volumes: dict[int, str]) -> str:
-    """What it may use, in words."""
+def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
+    """What it may use, in words. ``path``: that of its directory."""
     words = []
-    if access.volume:
+    if access.directory:
+        words.append(f"directory {on_one_line(path) or 'that was removed or is not mounted'}")
+    elif access.volume:
         words.append(f"volume {volumes.get(access.volume, 'that was removed')}")
     if access.uid != ANY_USER:
         words.append(f"as user {access.uid}")

@@ -20,6 +20,7 @@ from ..messages import (
     raft,
     snapshots,
     trash,
+    tree_size,
     volumes,
 )
 from ..messages.base import METHODS, Request
@@ -41,7 +42,7 @@ OF_ALL_CLIENTS = frozenset(
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
-        *(volumes.ListVolumes, raft.GetMember),
+        *(volumes.ListVolumes, raft.GetMember, tree_size.GetTreeSize),
     }
 )
 
@@ -49,7 +50,7 @@ OF_THE_UNLIMITED = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
-        *(names.FindNames, locks.ListLocks),
+        *(names.FindNames, names.GetNames, locks.ListLocks),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.ListSnapshots),
         *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
         *(check.CheckCopies, check.ReadCopies, check.ListDamage),
@@ -59,7 +60,7 @@ OF_THE_UNLIMITED = frozenset(
         chunkservers.ForgetChunkservers,
     }
 )
-"""What a client may not ask whose access is limited to a volume, to reading, or to one user."""
+"""What a client may not ask whose access is limited, by any option of `tidefs access add`."""
 
 OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
 

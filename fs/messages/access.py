@@ -15,8 +15,11 @@ class Access(Message):
     """One machine that may use the cluster, and what it may do there. ``number`` is in its
     certificate.
 
-    ``volume``: the inode of the only volume that it may use; 0: the whole tree. ``uid`` and
-    ``groups``: the user that it acts as; ANY_USER: it may act as anybody, also as root.
+    ``volume``: the inode of the only volume that it may use; 0: the whole tree. A negative
+    number is the negated inode of the only directory that it may use. Releases before 0.3 take that
+    for a volume without inodes, whereas they could not read a further field.
+
+    ``uid`` and ``groups``: the user that it acts as; ANY_USER: it may act as anybody, also as root.
 
     ``servers``: role and id of each server that it may have.
 
@@ -38,6 +41,21 @@ class Access(Message):
     def is_limited(self) -> bool:
         """Whether the servers look at each of its requests."""
         return bool(self.volume) or self.read_only or self.uid != ANY_USER
+
+    @property
+    def directory(self) -> int:
+        """The directory to whose subtree the machine is limited; 0: none."""
+        return max(0, -self.volume)
+
+    @property
+    def root(self) -> int:
+        """The volume root or directory that the machine sees as the root; 0: the whole tree."""
+        return abs(self.volume)
+
+    @property
+    def is_limited_by_path(self) -> bool:
+        """Whether the rights of the machine depend on the ancestors of an inode."""
+        return bool(self.directory) or self.uid != ANY_USER
 
     @property
     def is_owner(self) -> bool:
@@ -73,7 +91,8 @@ class Enrol(Request["Enrolled"]):
 
 
 class Enrolled(Message):
-    """``certificate``: the identity of the machine, in PEM. The rest: see ``Access``."""
+    """``certificate``: the identity of the machine, in PEM. ``volume``: ``Access.root``. The
+    rest: see ``Access``."""
 
     cluster: str
     certificate: bytes

@@ -1,7 +1,7 @@
 """The names of inodes, for commands that print them.
 
-Inodes do not store their names, because nothing else needs them. So this request searches all
-names, one part at a time.
+GetNames reads back references. Where there are none, FindNames searches all names, one part at a
+time.
 """
 
 from .base import Message, Request, method
@@ -44,3 +44,27 @@ class FindNames(Request[FoundNames]):
     name: bytes
     count_max: int
     snapshot: int = 0
+
+
+class NamesOfInodes(Message):
+    """All remaining names of the first ``done`` inodes of the request, and those of the next inode
+    up to the link with this ``directory`` and ``cookie``."""
+
+    found: list[FoundName]
+    done: int
+    directory: int
+    cookie: int
+
+
+@method(0x0904)
+class GetNames(Request[NamesOfInodes]):
+    """A bounded number of the names of these inodes. Those of the first inode begin behind the link
+    with this ``directory`` and ``cookie``. ``snapshot``: as in FindNames.
+
+    NOT_SUPPORTED until the migration to cluster version 3 is complete, and for earlier snapshots.
+    """
+
+    inodes: list[int]
+    snapshot: int = 0
+    directory: int = 0
+    cookie: int = 0

@@ -1,8 +1,8 @@
-"""What a machine may do whose access is limited: to one volume, to reading, or to one user.
+"""What a machine may do whose access is limited: to a volume or directory, to reading, to a user.
 
-This is what the leader checks when a request arrives: sessions, logs, and reads. The permissions
-for a change are checked where it is applied (`state/rights.py`). The root of the volume is its own
-parent, like that of a file system.
+This is what the leader checks when a request arrives: sessions, logs, paths, and reads. The
+permissions for a change are checked where it is applied (`state/rights.py`). The volume root or
+directory is its own parent, like the root of a file system.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.messages import locks, meta, modlog, promises, volumes
 from ...fs.messages.access import OWNER, Access
-from ...fs.messages.base import Request
+from ...fs.messages.base import Message, Request
 from ...fs.messages.hello import CLIENT
 from ...fs.rpc.peer import Mutation, Peer
+from ..sessions.session_manager import SessionManager
 from ..state.machine import State
 from ..state.rights import Rights
+from .path_authorization import LISTS, PathAuthorization
 
-_LISTS = (promises.ClaimFree, promises.Confirm, promises.GetContents)
-"""What is asked about several inodes is answered for those that the machine may use."""
 _SESSIONS = (
     *(meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
     *(locks.GetSessionLocks, locks.TestLock),
@@ -31,8 +31,9 @@ _SESSIONS = (
 class Authorization:
     """The decisions, from the present state."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, sessions: SessionManager) -> None:
         self._state = state
+        self._paths = PathAuthorization(state, sessions)
         self._known: dict[int, Access] = {}
         """A number always has the same limits."""
 
@@ -60,16 +61,41 @@ class Authorization:
         if access.read_only and _changes(request):
             raise TideError(Code.READ_ONLY, f"{access.name} may only read")
         if isinstance(request, meta.Change):
-            return self._admitted_change(access, request)
-        if isinstance(request, _LISTS):
+            change = self._admitted_change(access, request)
+            if mutation is not None and self._is_answered(mutation):
+                return change  # it gets the first reply, even if the path is closed by now
+            return self._paths.admitted(access, change, session)
+        request = self._paths.admitted(access, request, session)
+        if isinstance(request, LISTS):
             return replace(request, inodes=Rights(self._state.tables, access).allowed(request))
-        self.check_read(access, request)
-        if isinstance(request, meta.Lookup) and request.parent == access.volume:
+        self._check_inodes(access, request)
+        if isinstance(request, meta.Lookup) and request.parent == access.root:
             return replace(request, name=b"." if request.name == b".." else request.name)
         return request
 
-    def check_read(self, access: Access, request: Request[Any]) -> None:
+    def check_read(self, access: Access, request: Request[Any], session: int) -> None:
         """TideError: this machine may not get the answer at this moment."""
+        self._paths.check(access, request, session)
+        self._check_inodes(access, request)
+
+    def resuming(self, peer: Peer, request: meta.ResumeSession) -> None:
+        """A session is about to get back the open files and leases that it names."""
+        if (access := self.limits(peer)) is not None:
+            self._paths.resuming(access, request)
+
+    def replying(self, peer: Peer, reply: Message) -> bool:
+        """A reply is about to be sent. Returns whether it may grant leases."""
+        access = None if peer.speaker is None else self._known.get(peer.speaker.number)
+        if access is None or not access.is_limited:
+            return True
+        self._paths.note_reply(access, reply)
+        return self._paths.may_lease(access, reply)
+
+    def _is_answered(self, mutation: Mutation) -> bool:
+        last = self._state.slot(mutation.session, mutation.slot)
+        return last is not None and mutation.sequence <= last.sequence
+
+    def _check_inodes(self, access: Access, request: Request[Any]) -> None:
         Rights(self._state.tables, access).check(request)
         if isinstance(request, meta.GetLayout) and self._state.is_preallocated(request.inode):
             raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")  # it may be anybody's
@@ -92,10 +118,17 @@ class Authorization:
         return request
 
     def visible(self, peer: Peer, found: volumes.Volumes) -> volumes.Volumes:
-        """Those that the machine may know of."""
+        """Those that the machine may know of. The directory to which a machine is limited appears
+        as the root of its volume, so that mounts of any release show that directory."""
         access = self.limits(peer)
         if access is None or not access.volume:
             return found
+        if access.directory:
+            top = self._state.tables.inodes.get(access.directory)
+            own = [one for one in found.volumes if top and top.links and one.root == top.volume]
+            return volumes.Volumes(
+                [replace(one, root=access.directory, parent=0, entry=b"") for one in own]
+            )
         return volumes.Volumes([one for one in found.volumes if one.root == access.volume])
 
     def is_limited(self, peer: Peer, inode: int) -> bool:

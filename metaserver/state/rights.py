@@ -4,7 +4,7 @@ A change is checked where it is applied, so by the permissions that are in force
 the change before it in a batch has set, or that another client had not sent yet when it arrived.
 
 An inode in another volume is answered as one that does not exist, so nobody learns which numbers
-are in use.
+are in use. The path to an inode is checked by the leader: see `path_rights.py`.
 """
 
 from typing import Any
@@ -49,7 +49,9 @@ class Rights:
 
     def __init__(self, tables: Tables, access: Access) -> None:
         self._tables = tables
-        self._volume = access.volume
+        self._directory = access.directory
+        # Until the migration is complete, a machine that is limited to a directory sees nothing.
+        self._volume = 0 if access.directory and tables.totals.migrated_index else access.volume
         self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
 
     def check(self, request: Request[Any]) -> None:
@@ -73,6 +75,19 @@ class Rights:
         """Those inodes of a request that it may be answered for."""
         needs = _needs(request)
         return [one.inode for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
+
+    def may_search(self, tables: Tables, directory: Inode) -> bool:
+        """Whether a path may lead through a directory of ``tables``, which may be a snapshot."""
+        attributes = directory.attributes()
+        if self._user.owns(attributes):
+            return True
+        acl = tables.xattrs.get(directory.number, ACCESS) if directory.xattrs else None
+        return permits(self._user, SEARCH, attributes, None if acl is None else decode(acl))
+
+    def has_path_in_trash(self, number: int) -> bool:
+        """Whether the machine has a path to the inode with this number in the trash. A machine that
+        is limited to a directory never has one."""
+        return not self._directory
 
     # --- inodes ------------------------------------------------------------------------------
 
@@ -169,6 +184,11 @@ class Rights:
             if inode is not None and inode.kind is Kind.DIRECTORY:
                 may_write = self._permits(Needed(inode.number, Need.WRITE))
                 _require(may_write, f"directory {inode.number}")
+
+
+def inodes_of(request: Request[Any]) -> list[int]:
+    """The inodes that a request uses."""
+    return [needed.inode for needed in _needs(request) if needed.inode]
 
 
 def _needs(request: Request[Any]) -> list[Needed]:

@@ -1,7 +1,8 @@
 """What was changed between two snapshots of a directory. Pure.
 
 The first change of a record after a snapshot keeps what it was (`history.py`). So the records that
-were kept since name all that may be different, and nothing else is read.
+were kept since name all that may be different, and nothing else is read. Records are kept for
+the whole cluster: those outside the directory are left out here, by a walk up from each.
 """
 
 import heapq
@@ -14,6 +15,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_LOOKED_AT_MAX
 from ...fs.messages.snapshots import ChangedName, Changes, ListChanges
 from . import keys
+from .ancestry import STEPS_MAX, Ancestry, Reach
 from .history import SnapshotRecord
 from .machine import State
 from .snapshot_reads import snapshot_with
@@ -22,6 +24,7 @@ from .tables.inode import Inode
 
 _COMPARED = (keys.DENTRY, keys.INODE, keys.XATTR)
 """Bytes need no look: with them the version of an inode changes."""
+_STEPS_PER_REQUEST = STEPS_MAX // 8
 _NOTHING = Dentry(0, 0, 0)
 _FIELD = Inode.__struct_fields__.index
 _KIND = _FIELD("kind")
@@ -36,22 +39,51 @@ def list_changes(state: State, request: ListChanges) -> Changes:
         raise TideError(
             Code.INVALID, "these are no snapshots of one directory, the older one first"
         )
+    old, new = _Subtree(state, since), _Subtree(state, until)
     there = state.at(until).tables.kv
     names: list[ChangedName] = []
     inodes: set[int] = set()
     count, behind = 0, request.behind
     for key, before in _kept_between(state, since, until, behind):
-        if count == NAMES_LOOKED_AT_MAX:
+        if count == NAMES_LOOKED_AT_MAX or old.steps + new.steps >= _STEPS_PER_REQUEST:
             return Changes(names, sorted(inodes), behind, end=False)
         count, behind = count + 1, key
         after = there.get(key)
         if before == after:
             continue
+        number = keys.first_number(key)
         if key[:1] == keys.DENTRY:
-            names += _changed_name(key, before, after)
-        elif key[:1] == keys.XATTR or _is_changed(before, after):
-            inodes.add(keys.first_number(key))
+            names += (
+                one
+                for one in _changed_name(key, before, after)
+                if (one.before and old.may_have_names_of(number))
+                or (one.after and new.may_have_names_of(number))
+            )
+        elif (key[:1] == keys.XATTR or _is_changed(before, after)) and new.may_have(number):
+            inodes.add(number)
     return Changes(names, sorted(inodes), behind, end=True)
+
+
+class _Subtree:
+    """What one snapshot shows. In doubt the answer is yes: the client resolves the paths."""
+
+    def __init__(self, state: State, snapshot: SnapshotRecord) -> None:
+        self._tables = state.at(snapshot).tables
+        self._ancestry = Ancestry(self._tables, snapshot.directory, volume=snapshot.volume)
+        self._has_back_references = 0 < state.totals.migrated_index < snapshot.epoch
+
+    @property
+    def steps(self) -> int:
+        return self._ancestry.steps
+
+    def may_have_names_of(self, directory: int) -> bool:
+        return self._ancestry.inside(directory) is not Reach.OUTSIDE
+
+    def may_have(self, number: int) -> bool:
+        if not self._has_back_references:
+            return True
+        inode = self._tables.inodes.get(number)
+        return inode is not None and self._ancestry.of(inode) is not Reach.OUTSIDE
 
 
 def _kept_between(

@@ -1,9 +1,11 @@
 """A laptop with limited access, on a real mount: its user works as usual, and its root cannot do
 more."""
 
+import json
 import os
 import pwd
 import re
+import shutil
 import subprocess
 
 import pytest
@@ -112,3 +114,81 @@ def test_a_reader_reads(cluster, projects):
     assert (point / "large").read_text() == LARGE
     with pytest.raises(OSError, match="Read-only"):
         (point / "large").unlink()
+
+
+@pytest.fixture
+def web(cluster, projects):
+    """A directory for the user, below one that only root may search."""
+    web = projects / "private" / "web"
+    web.mkdir(parents=True)
+    web.parent.chmod(0o700)
+    web.chmod(0o777)
+    for name in ("shared", "theirs", "needless", "secret", "passage"):
+        (projects / name).rename(web / name)
+    (projects / "outside").write_text("outside\n")
+    return web
+
+
+def let_into_web(cluster, mode, *limits):
+    laptop = Laptop(cluster.folder.parent, "laptop")
+    path = "/projects/private/web"
+    said = cluster.call("access", "add", cluster.folder, "laptop", "--path", path, *limits)
+    laptop.mount(None, re.search(r"tidefs mount (\S+)", said.stdout)[1], "--mode", mode)
+    return laptop.point
+
+
+def test_a_machine_works_in_its_directory_while_others_move_things(cluster, projects, web):
+    point = let_into_web(cluster, "strict", "--user", USER.pw_name)
+    web = web.rename(projects / "site")
+    assert (
+        "directory /projects/site, as user" in cluster.call("access", "list", cluster.folder).stdout
+    )
+    as_user(WORK, point)
+    check_work(web)
+    (projects / "outside").rename(web / "inside")
+    assert (point / "inside").read_text() == "outside\n"
+    (web / "listed").mkdir(mode=0o744)
+    (web / "listed" / "name").touch()
+    assert os.listdir(point / "listed") == ["name"]
+    with open(point / "mine" / "large", "r+") as opened:
+        (web / "mine").rename(projects / "gone")
+        assert not (point / "mine").exists()
+        assert opened.read() == LARGE
+        opened.write("still open\n")
+    assert (projects / "gone" / "large").read_text() == LARGE + "still open\n"
+    assert json.loads(cluster.call("du", "--json", point).stdout)["paths"][0]["files"] == 6
+
+
+def test_offline_work_in_a_directory_is_checked_when_it_arrives(cluster, projects, web):
+    for name in ("leaves", "closes"):
+        (web / name / "deep").mkdir(parents=True)
+        for directory in (web / name, web / name / "deep"):
+            directory.chmod(0o777)
+    point = let_into_web(cluster, "coda", "--user", USER.pw_name)
+    cluster.call("hoard", "add", "--recursive", point)
+    cluster.call("hoard", "walk", point, check=False)  # it may not read everything
+    cluster.call("disconnect", point)
+    assert "offline" in cluster.call("du", point, check=False).stderr
+    as_user("echo 1 > leaves/deep/new; echo 2 > closes/deep/new; echo 3 > closes/new" + WORK, point)
+    (web / "leaves").rename(projects / "left")
+    (web / "closes").chmod(0o700)
+    cluster.call("reconnect", point, check=False)
+    assert os.listdir(projects / "left" / "deep") == os.listdir(web / "closes" / "deep") == []
+    conflicts = cluster.call("conflicts", "list", point, check=False).stdout
+    assert "closes/deep/new" in conflicts
+    assert "closes/new" in conflicts
+    assert "leaves/deep/new" in conflicts
+    shutil.rmtree(web / "closes")
+    check_work(web)
+
+
+def test_a_path_that_is_no_directory_is_refused(cluster, projects):
+    for options, words in (
+        (["--path", "/missing"], "no such directory"),
+        (["--path", "/projects/shared"], "not a directory"),
+        (["--path", ""], "is empty"),
+        (["--path", "/projects", "--volume", "projects"], "either"),
+    ):
+        done = cluster.call("access", "add", cluster.folder, "laptop", *options, check=False)
+        assert done.returncode
+        assert words in done.stderr

@@ -39,6 +39,8 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     _check_name(access.name)
     if not 0 < access.number < NUMBER_END:
         raise TideError(Code.INVALID, f"access number {access.number}")
+    if access.directory and tables.totals.migrated_index:
+        tables.inodes.living_directory(access.directory)
     if tables.accesses.get(access.number) is not None:
         raise TideError(Code.EXISTS, f"access number {access.number:016x}")
     before = tables.accesses.named(access.name)

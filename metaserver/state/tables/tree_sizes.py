@@ -72,19 +72,24 @@ class TreeSizes:
 
     def propagate(self, most: int) -> None:
         """Report the sizes of up to ``most`` directories to their parents."""
-        while most > 0 and (marks := self._unreported(most)):
-            most -= len(marks)
-            for mark in reversed(marks):  # a directory is usually younger than its parent
-                self._kv.delete(mark)
-                self._report(keys.last_number(mark))
+        while most > 0 and (directories := self.unreported(most)):
+            most -= len(directories)
+            for directory in reversed(directories):  # it is usually younger than its parent
+                self._kv.delete(keys.numbered(keys.UNREPORTED, directory))
+                self._report(directory)
 
-    def _unreported(self, most: int) -> list[bytes]:
+    def unreported(self, most: int) -> list[int]:
+        """Up to ``most`` directories whose sizes may differ from what they have reported."""
         marks = zip(range(most), self._kv.scan(keys.UNREPORTED), strict=False)
-        return [key for _, (key, _) in marks]
+        return [keys.last_number(key) for _, (key, _) in marks]
+
+    def difference(self, directory: int) -> list[int]:
+        """The part of the size of a directory which the parent lacks."""
+        row = self.counters.get(_key(directory))
+        return [size - reported for size, reported in zip(row, row[WIDTH:], strict=False)]
 
     def _report(self, directory: int) -> None:
-        row = self.counters.get(_key(directory))
-        more = [size - reported for size, reported in zip(row, row[WIDTH:], strict=False)]
+        more = self.difference(directory)
         if any(more):
             self.counters.add(_key(directory), more, first=WIDTH)
             self.add(self._back_references.primary_directory(directory), more)

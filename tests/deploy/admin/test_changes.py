@@ -6,12 +6,16 @@ from tidefs.deploy.admin import paths
 from tidefs.deploy.admin.changes import What, find_changes
 from tidefs.deploy.admin.paths import Directories
 from tidefs.fs.codec import convert, pack, unpack
-from tidefs.fs.errors import TideError
-from tidefs.fs.messages.meta import Compound, Rename, SetAttributes
-from tidefs.fs.messages.names import FindNames
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import Compound, Link, Rename, SetAttributes
+from tidefs.fs.messages.names import FindNames, GetNames
 from tidefs.fs.messages.snapshots import CreateSnapshot, ListChanges, RemoveSnapshot
+from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.metaserver.service.compound import Execution, parse
+from tidefs.metaserver.state.entries import Migrate, RaiseVersion
 from tidefs.metaserver.state.read_requests import READS
+from tidefs.metaserver.state.versions import BACK_REFERENCES
 from tidefs.tests.metaserver.conftest import Cluster
 
 
@@ -58,7 +62,7 @@ def snapshot(cluster, name):
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
 def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
     monkeypatch.setattr(paths, "NAMES_LOOKED_AT_MAX", 50)
-    cluster = Cluster()
+    cluster = Cluster(BACK_REFERENCES - 1)
     leaves = grow(cluster, widths)
     directories = cluster.state.totals.inodes
     since = snapshot(cluster, b"since")
@@ -97,13 +101,14 @@ def test_directories_that_are_gone_or_elsewhere_have_no_path():
     assert found == {top: b"", one: b"/one", two: b"/two"}
 
 
-def test_directories_that_change_places_meanwhile_lead_in_no_circle():
-    cluster = Cluster()
+@pytest.mark.parametrize(("version", "asked"), [(2, FindNames), (BACK_REFERENCES, GetNames)])
+def test_directories_that_change_places_meanwhile_lead_in_no_circle(version, asked):
+    cluster = Cluster(version)
     outer = cluster.directory(b"outer")
     inner = cluster.directory(b"inner", outer)
 
     def swap(request):
-        if isinstance(request, FindNames) and request.inodes == [inner]:
+        if isinstance(request, asked) and request.inodes == [inner]:
             cluster.do(Rename(outer, b"inner", 1, b"inner", 0))
             cluster.do(Rename(1, b"outer", inner, b"outer", 0))
 
@@ -123,3 +128,99 @@ def test_a_snapshot_that_is_removed_meanwhile_gives_no_short_list():
 
     with pytest.raises(TideError, match="snapshot was removed"):
         trio.run(find_changes, Leader(cluster, remove), 1, since, until)
+
+
+def count_reads(cluster, monkeypatch):
+    """A list that grows by one for each record that is read from now on."""
+    kv, reads = cluster.state.tables.kv, []
+    get, scan = kv.get, kv.scan
+
+    def counted_get(key):
+        reads.append(key)
+        return get(key)
+
+    def counted_scan(*arguments):
+        for pair in scan(*arguments):
+            reads.append(pair[0])
+            yield pair
+
+    monkeypatch.setattr(kv, "get", counted_get)
+    monkeypatch.setattr(kv, "scan", counted_scan)
+    return reads
+
+
+def test_the_work_depends_on_the_changes_and_not_on_the_size_of_the_tree(monkeypatch):
+    def work(files):
+        cluster = Cluster()
+        leaves = [*grow(cluster, [2, 2]).values()]
+        inodes = [cluster.file(b"%d" % at, leaves[at % 4]) for at in range(files)]
+        since = snapshot(cluster, b"since")
+        for inode in inodes[:5]:
+            cluster.do(SetAttributes(inode, mode=0o600))
+        cluster.do(Rename(leaves[1], b"5", leaves[2], b"moved", 0))
+        until, leader = snapshot(cluster, b"until"), Leader(cluster)
+        reads = count_reads(cluster, monkeypatch)
+        found = trio.run(find_changes, leader, 1, since, until)
+        return len(found), len(leader.names), len(reads)
+
+    small = work(40)
+    assert small[0] == 6
+    assert small[2] > 0
+    assert work(400) == small
+
+
+def test_changes_outside_the_directory_do_not_leave_the_leader():
+    cluster = Cluster()
+    top, beside = cluster.directory(b"top"), cluster.directory(b"beside")
+    volume = cluster.do(CreateVolume("inner", top, b"inner", 0o755, 0, 0, Settings())).root
+    inside, outside, linked = (
+        cluster.file(name, parent) for name, parent in ((b"a", top), (b"b", beside), (b"c", beside))
+    )
+    cluster.do(Link(linked, top, b"c"))
+    since = cluster.do(CreateSnapshot(top, b"since")).number
+    for inode in (inside, outside, linked):
+        cluster.do(SetAttributes(inode, mode=0o600))
+    for parent in (top, beside, volume):
+        cluster.file(b"new", parent)
+    until = cluster.do(CreateSnapshot(top, b"until")).number
+    changes = trio.run(Leader(cluster).ask, ListChanges(since, until))
+    assert changes.inodes == [inside, linked]
+    assert [(one.directory, one.name) for one in changes.names] == [(top, b"new")]
+
+
+def test_all_names_are_found_in_pages(monkeypatch):
+    monkeypatch.setattr("tidefs.metaserver.state.tree_reads.NAMES_MAX", 3)
+    cluster = Cluster()
+    directory = cluster.directory()
+    expected = {}
+    for number, links in enumerate((2, 0, 7, 0, 0, 0, 0, 1)):
+        inode = cluster.file(b"%d" % number)
+        for link in range(links):
+            cluster.do(Link(inode, directory, b"%d-%d" % (number, link)))
+        expected[inode] = [f"/{number}", *(f"/dir/{number}-{link}" for link in range(links))]
+    leader = Leader(cluster)
+    assert trio.run(paths.paths_of, leader, [*expected, 999]) == expected
+    assert not any(leader.names), "nothing is searched for"
+
+
+@pytest.mark.parametrize("stage", ["release 0.2", "migrating", "migrated"])
+def test_names_are_searched_for_where_there_are_no_back_references(stage):
+    def as_release_02(request):
+        if isinstance(request, GetNames):
+            raise TideError(Code.UNKNOWN_METHOD, "GetNames")
+
+    cluster = Cluster(BACK_REFERENCES if stage == "release 0.2" else 2)
+    file = cluster.file(parent=cluster.directory())
+    for number in range(MIGRATED_AT_ONCE // 2):  # too many for one step of the migration
+        cluster.file(b"%d" % number)
+    since = snapshot(cluster, b"since")
+    cluster.do(SetAttributes(file, mode=0o600))
+    until = snapshot(cluster, b"until")
+    if stage != "release 0.2":
+        cluster.do(RaiseVersion(BACK_REFERENCES))
+    while stage == "migrated" and not cluster.state.totals.migrated_index:
+        cluster.do(Migrate())
+    leader = Leader(cluster, as_release_02) if stage == "release 0.2" else Leader(cluster)
+    found = trio.run(find_changes, leader, 1, since, until)
+    assert [(one.path, one.what) for one in found] == [(b"/dir/file", What.CHANGED)]
+    assert trio.run(paths.paths_of, leader, [file]) == {file: ["/dir/file"]}

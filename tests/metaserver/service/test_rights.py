@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, meta, modlog, raft, snapshots, volumes
+from tidefs.fs.messages import access, meta, modlog, raft, snapshots, tree_size, volumes
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
 from tidefs.fs.messages.places import ServerPlace
@@ -125,8 +125,8 @@ def request(kind, directory, file, session):
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
-    if kind in (meta.ReadDirectory, meta.GetXattr):
-        here["inode"] = directory if kind is meta.ReadDirectory else file
+    if kind in (meta.ReadDirectory, tree_size.GetTreeSize):
+        here["inode"] = directory
     return msgspec.structs.replace(made, **here)
 
 

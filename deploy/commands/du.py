@@ -1,0 +1,116 @@
+"""``tidefs du``: the size of a tree, from the recursive counters of the metaservers."""
+
+import errno
+import json
+import os
+import stat
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import click
+
+from ...fs.attributes import SECTOR_BYTES
+from ...fs.process.quantities import format_size
+from ..admin.mount_call import mount_of
+from ..console import on_one_line, say, table
+from ..exits import Exit, Failure
+
+SUMMARY = "user.tidefs.du"
+
+
+class Usage(NamedTuple):
+    """The size of one path. The fields are the keys of the JSON output."""
+
+    path: str
+    occupied_bytes: int
+    apparent_bytes: int
+    files: int
+    directories: int
+    exact: bool
+
+
+@click.command("du")
+@click.argument("paths", metavar="PATH...", nargs=-1, required=True)
+@click.option(
+    "-d",
+    "--depth",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="N",
+    help="Also show each subdirectory, down to N levels below PATH.",
+)
+@click.option("-b", "--bytes", "in_bytes", is_flag=True, help="Print exact numbers of bytes.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> None:
+    """Show the space, files and directories below each PATH in a mount.
+
+    The metaservers keep these totals, so the time does not depend on the size of the tree. SPACE is
+    what `du -s` shows, for one replica. SIZE is the sum of the file sizes, including holes. A file
+    with hard links counts once, in the directory of its primary link, usually the oldest directory.
+    """
+    results = [result for path in paths for result in _measure(path, depth)]
+    found = [one for one in results if isinstance(one, Usage)]
+    if as_json:
+        rows = [one._replace(path=_shown(one.path))._asdict() for one in found]
+        click.echo(json.dumps({"paths": rows}, indent=2))
+    elif found:
+        heading = ["SPACE", "SIZE", "FILES", "DIRECTORIES", "PATH"]
+        click.echo("\n".join(table([heading, *(_row(one, in_bytes) for one in found)])))
+        if not all(one.exact for one in found):
+            say("the latest changes may be missing from these totals: try again in a few seconds")
+    failures = [one for one in results if isinstance(one, Failure)]
+    for failure in failures[:-1]:
+        failure.show()
+    if failures:
+        raise failures[-1]
+
+
+def _measure(path: str, depth: int) -> Iterator[Usage | Failure]:
+    """A path, then its subdirectories in the order of their names."""
+    pending = [(path, depth)]
+    while pending:
+        path, depth = pending.pop()
+        try:
+            status = os.stat(path)
+            mount_of(os.path.realpath(path))
+            if not stat.S_ISDIR(status.st_mode):
+                yield Usage(path, status.st_blocks * SECTOR_BYTES, status.st_size, 1, 0, True)
+                continue
+            yield _usage_of_directory(path)
+            if depth:
+                pending += [(one, depth - 1) for one in sorted(_subdirectories(path), reverse=True)]
+        except OSError as error:
+            yield Failure(Exit.WRONG, f"{path}: {error.strerror}")
+        except Failure as failure:
+            yield failure
+
+
+def _usage_of_directory(path: str) -> Usage:
+    try:
+        values = json.loads(os.getxattr(path, SUMMARY))
+    except OSError as error:
+        if error.errno != errno.ENODATA:
+            raise
+        values = {"error": "its mount runs a release before 0.3: unmount it and mount it again"}
+    if "error" in values:
+        raise Failure(Exit.WRONG, f"{path}: {values['error']}")
+    return Usage(path, *(values[field] for field in Usage._fields[1:]))
+
+
+def _subdirectories(path: str) -> list[str]:
+    with os.scandir(path) as entries:
+        return [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
+
+
+def _row(usage: Usage, in_bytes: bool) -> list[str]:
+    sizes = (usage.occupied_bytes, usage.apparent_bytes)
+    counts = (usage.files, usage.directories)
+    return [
+        *(str(one) if in_bytes else format_size(one) for one in sizes),
+        *(str(one) if in_bytes else f"{one:,}" for one in counts),
+        on_one_line(_shown(usage.path)),
+    ]
+
+
+def _shown(path: str) -> str:
+    return os.fsencode(path).decode(errors="backslashreplace")

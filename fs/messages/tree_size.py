@@ -1,0 +1,25 @@
+"""The recursive size of a directory, for `tidefs du`."""
+
+from .base import Message, Request, method
+
+
+class TreeTotals(Message):
+    """All inodes below a directory. ``occupied_bytes`` is what du(1) adds up, ``apparent_bytes``
+    the sum of the sizes of the ``files``, which are all inodes but directories.
+
+    ``exact`` False: changes of the last seconds may be missing.
+    """
+
+    occupied_bytes: int
+    apparent_bytes: int
+    files: int
+    directories: int
+    exact: bool
+
+
+@method(0x0905)
+class GetTreeSize(Request[TreeTotals]):
+    """The size of a directory. NOT_SUPPORTED in snapshots, in the trash, and until the migration to
+    cluster version 3 is complete."""
+
+    inode: int

@@ -1,0 +1,203 @@
+"""Permissions along the whole path, for machines with limited access.
+
+A request needs a path to each of its inodes (`metaserver/state/path_rights.py`), unless its session
+uses the inode already: it has the file open, or holds a lease under which it can open or change the
+file without a request. A session gets neither without a path.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import CONFIRMED_MAX
+from ...fs.messages import locks, meta, modlog, promises
+from ...fs.messages.access import Access
+from ...fs.messages.base import Message, Request, as_sent
+from ...fs.replicated_limits import OVERWRITTEN_MAX, READINGS_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, split
+from ..sessions.counted_marks import NO_SESSION
+from ..sessions.session_manager import SessionManager
+from ..state.ancestry import LINKED_DIRECTORIES_MAX
+from ..state.machine import State
+from ..state.path_rights import PathRights
+from ..state.rights import Rights, inodes_of
+
+LINKS_REMEMBERED_MAX = 100_000
+VERIFIED_MAX = 1_024
+"""Of the inodes that a session resumes with, the others need a path at their next use."""
+
+LISTS = (promises.ClaimFree, promises.Confirm, promises.GetContents)
+"""What is asked about several inodes is answered for those that the machine may use."""
+_WITHOUT_PATH = (meta.ResumeSession, locks.Unlock, locks.Withdraw)
+_REFUSED = meta.SetAttributes(0)
+"""Takes the place of a change in a batch. There is no inode 0, so ``apply`` refuses it."""
+
+
+class PathAuthorization:
+    """The decisions of one leader. Until the migration is complete, every request passes."""
+
+    def __init__(self, state: State, sessions: SessionManager) -> None:
+        self._state = state
+        self._sessions = sessions
+        self._unverified: dict[int, set[int]] = {}
+        """By session: inodes that it has reported as in use, without a path to them."""
+        self._links: dict[tuple[int, int], int] = {}
+        """By machine and inode with many links: the directory in which the machine found it."""
+
+    def check(self, access: Access, request: Request[Any], session: int) -> None:
+        """TideError: the session has no path to an inode of the request."""
+        if not self._applies or isinstance(request, _WITHOUT_PATH):
+            return
+        paths = PathRights(self._state, access)
+        for inode in inodes_of(request):
+            if (refusal := self._refusal(paths, access, session, inode)) is not None:
+                raise refusal
+        if access.directory and isinstance(request, meta.Lookup) and self._is_trash(request):
+            raise TideError(Code.NO_ENTRY, f"{request.name!r} in directory {request.parent}")
+
+    def admitted(self, access: Access, request: Request[Any], session: int) -> Request[Any]:
+        """The part of a request for which the session has paths, or TideError."""
+        if not self._applies:
+            return request
+        paths = PathRights(self._state, access)
+
+        def has_path(inode: int) -> bool:
+            return self._refusal(paths, access, session, inode) is None
+
+        if isinstance(request, LISTS):
+            return replace(request, inodes=[*filter(has_path, request.inodes[:CONFIRMED_MAX])])
+        if isinstance(request, meta.NoteReadings):
+            if len(request.readings) > READINGS_MAX:
+                raise TideError(Code.INVALID, f"more than {READINGS_MAX} readings")
+            return replace(request, readings=[r for r in request.readings if has_path(r.inode)])
+        if isinstance(request, meta.GetSpace) and access.directory and not has_path(request.inode):
+            return replace(request, inode=access.directory)
+        if isinstance(request, modlog.Reintegrate) and access.is_limited_by_path:
+            return self._admitted_batch(paths, access, request, session)
+        self.check(access, request, session)
+        return request
+
+    def resuming(self, access: Access, request: meta.ResumeSession) -> None:
+        """A session is about to get back its open files and leases. A new leader cannot verify that
+        the session had them, so only orphans, which cannot have a path, are taken on trust."""
+        if not self._applies or not access.is_limited_by_path:
+            return
+        session, paths = request.session, PathRights(self._state, access)
+        is_new_leader = not self._sessions.open_files.settled
+
+        def is_verified(number: int) -> bool:
+            exists = self._state.tables.inodes.get(number) is not None
+            return (
+                (is_new_leader and exists and self._state.is_orphan(number))
+                or self._has_lease(session, number, exclusive=True)
+                or self._refusal(paths, access, session, number) is None
+            )
+
+        named = [*request.open_inodes, *request.claims]
+        verified = {*filter(is_verified, named[:VERIFIED_MAX])}
+        earlier = self._unverified.get(session, ())
+        is_alive = self._sessions.leases.is_alive
+        self._unverified = {one: of for one, of in self._unverified.items() if is_alive(one)}
+        self._unverified[session] = {*named} - verified | {
+            inode for inode in earlier if self._has_lease(session, inode)
+        }
+
+    def note_reply(self, access: Access, reply: Message) -> None:
+        """Remember where the machine has found inodes with more links than a check examines."""
+        if isinstance(reply, meta.Entry):
+            directory, found = reply.parent.inode, [reply.attributes]
+        elif isinstance(reply, meta.Listing):
+            directory, found = reply.directory.inode, [one.attributes for one in reply.entries]
+        else:
+            return
+        directory = split(directory)[1] if is_in_snapshot(directory) else directory
+        for one in found:
+            if one.links > LINKED_DIRECTORIES_MAX and one.kind is not Kind.DIRECTORY:
+                self._links.pop((access.number, one.inode), None)
+                self._links[access.number, one.inode] = directory
+                if len(self._links) > LINKS_REMEMBERED_MAX:
+                    del self._links[next(iter(self._links))]
+
+    def may_lease(self, access: Access, reply: Message) -> bool:
+        """A directory without search permission can be listed, but is no path to its files."""
+        if not self._applies or not isinstance(reply, meta.Listing):
+            return True
+        tables = self._state.tables
+        directory = tables.inodes.get(reply.directory.inode)
+        return directory is None or Rights(tables, access).may_search(tables, directory)
+
+    @property
+    def _applies(self) -> bool:
+        return self._state.totals.migrated_index > 0
+
+    def _admitted_batch(
+        self, paths: PathRights, access: Access, request: modlog.Reintegrate, session: int
+    ) -> modlog.Reintegrate:
+        """No change opens a path for a later one, so all are judged by the present state."""
+        log = self._state.tables.modlogs.require(request.log)
+        changes, overwritten = request.changes, request.overwritten
+        if len(changes) > REINTEGRATED_AT_ONCE_MAX or len(overwritten) > OVERWRITTEN_MAX:
+            raise TideError(Code.TOO_LARGE, f"batch {request.batch} of log {request.log}")
+        new = range(log.next_inode, log.end_inode)
+
+        def has_path(inode: int) -> bool:
+            return (
+                inode in new
+                or self._has_lease(session, inode, exclusive=True)
+                or self._refusal(paths, access, session, inode) is None
+            )
+
+        def admitted(made: modlog.Made) -> modlog.Made:
+            # The session gets a lease on each number that it says it creates.
+            is_own = made.inode in new or not isinstance(made.request, modlog.MAKING)
+            if is_own and all(map(has_path, inodes_of(made.request))):
+                return made
+            fields = list(as_sent(_REFUSED))
+            return modlog.Made(_REFUSED.METHOD, fields, made.time_ns, made.payload_bytes)
+
+        return replace(
+            request, changes=[*map(admitted, changes)], overwritten=[*filter(has_path, overwritten)]
+        )
+
+    def _refusal(
+        self, paths: PathRights, access: Access, session: int, inode: int
+    ) -> TideError | None:
+        if self._is_in_use(session, inode):
+            return None
+        refusal = paths.refusal(inode, self._links.get((access.number, inode), 0))
+        if refusal is None and session in self._unverified:
+            self._unverified[session].discard(inode)
+        return refusal
+
+    def _is_in_use(self, session: int, number: int) -> bool:
+        """A lease on a directory does not count: it would be a path to all names in there."""
+        if number in self._unverified.get(session, ()):
+            return False
+        if not (
+            self._sessions.open_files.is_open_in(session, number)
+            or self._has_lease(session, number)
+        ):
+            return False
+        inode = self._state.tables.inodes.get(number)
+        return inode is not None and inode.kind is not Kind.DIRECTORY
+
+    def _has_lease(self, session: int, inode: int, *, exclusive: bool = False) -> bool:
+        """Also during its recall, when the session sends its changes and reports open files."""
+        leases = self._sessions.promises
+        recalls = [one for one in leases.pending(NO_SESSION, (inode,)) if one.session == session]
+        if not exclusive:
+            return bool(recalls) or session in leases.holders(inode)
+        return inode not in self._unverified.get(session, ()) and (
+            leases.is_exclusive_to(session, inode) or any(inode in one.exclusive for one in recalls)
+        )
+
+    def _is_trash(self, request: meta.Lookup) -> bool:
+        return (
+            request.name in TRASH_NAMES
+            and not is_in_snapshot(request.parent)
+            and not self._state.resolve(request.parent, request.name)
+        )

@@ -1,0 +1,83 @@
+"""Whether a machine with limited access has a path to an inode. Pure.
+
+The leader asks when a request arrives, as a local kernel resolves a path before it acts. ``apply``
+does not ask, because open files need no path, and only the leader knows which files are open
+(`metaserver/service/authorization.py`).
+"""
+
+from ...fs.access.rights import HiddenError
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import Access
+from ...fs.snapshot_inodes import DIRECTORY, is_in_snapshot, is_in_trash, split
+from .ancestry import Ancestry, Reach
+from .history import SnapshotRecord
+from .machine import State
+from .rights import Rights
+from .snapshot_reads import snapshot_with
+from .tables.catalog import Tables
+
+
+class PathRights:
+    """The paths of one machine, for one request. The migration must be complete."""
+
+    def __init__(self, state: State, access: Access) -> None:
+        self._state = state
+        self._access = access
+        self._rights = Rights(state.tables, access)
+        self._live = self._ancestry(state.tables, access.root)
+        self._past: dict[int, tuple[SnapshotRecord, Ancestry]] = {}
+
+    def refusal(self, number: int, likely_directory: int = 0) -> TideError | None:
+        """The error for a request about an inode; None: the machine has a path to it.
+
+        An inode without a path is answered as missing. A mount then looks its path up again, which
+        fails at the closed directory, and an offline change becomes a conflict."""
+        reach = self._reach(number, likely_directory)
+        if reach is Reach.REACHED:
+            return None
+        error = TideError if reach is None else HiddenError
+        return error(Code.STALE_HANDLE, f"inode {number}")
+
+    def _reach(self, number: int, likely_directory: int) -> Reach | None:
+        """None: the inode does not exist."""
+        if is_in_trash(number):
+            return Reach.REACHED if self._rights.has_path_in_trash(number) else Reach.OUTSIDE
+        if is_in_snapshot(number):
+            view, number = split(number)
+            if view == DIRECTORY:
+                return self._live.inside(number)
+            return self._reach_in_snapshot(view, number, likely_directory)
+        if not self._access.is_limited_by_path:
+            return Reach.REACHED
+        inode = self._state.tables.inodes.get(number)
+        return None if inode is None else self._live.of(inode, likely_directory)
+
+    def _reach_in_snapshot(self, view: int, number: int, likely_directory: int) -> Reach | None:
+        """The path leads through the live tree to the directory of the snapshot, and on through the
+        snapshot."""
+        if view not in self._past:
+            try:
+                snapshot = snapshot_with(self._state, view)
+            except TideError:
+                return None
+            tables = self._state.at(snapshot).tables
+            self._past[view] = snapshot, self._ancestry(tables, snapshot.directory, snapshot.volume)
+        snapshot, ancestry = self._past[view]
+        inode = self._state.at(snapshot).tables.inodes.get(number)
+        if inode is None:
+            return None
+        above = self._live.inside(snapshot.directory)
+        if inode.kind is Kind.DIRECTORY or snapshot.epoch > self._state.totals.migrated_index:
+            ancestry.steps = self._live.steps  # one bound for all snapshots of a request
+            below = ancestry.of(inode, likely_directory)
+            self._live.steps = ancestry.steps
+        else:  # without back references the place of a file is unknown
+            below = Reach.OUTSIDE if self._access.directory else Reach.REACHED
+        return below if above is Reach.REACHED else above
+
+    def _ancestry(self, tables: Tables, top: int, volume: int = 0) -> Ancestry:
+        rights = self._rights
+        return Ancestry(
+            tables, top, volume=volume, may_search=lambda one: rights.may_search(tables, one)
+        )

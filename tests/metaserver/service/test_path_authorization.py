@@ -1,0 +1,301 @@
+"""A limited machine needs a path to each inode that it does not use already."""
+
+import pytest
+from msgspec.structs import replace
+from tidefs.fs.acl import ACCESS, AclEntry, Tag, encode
+from tidefs.fs.attributes import Kind
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages import meta, modlog
+from tidefs.fs.messages.access import Access, AddAccess
+from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.hello import CLIENT
+from tidefs.fs.messages.promises import Confirm
+from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
+from tidefs.fs.messages.volumes import ListVolumes
+from tidefs.fs.ports.network import Speaker
+from tidefs.fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in
+from tidefs.metaserver.state.ancestry import LINKED_DIRECTORIES_MAX
+from tidefs.tests.metaserver.live import CLUSTER, Client, eventually
+from tidefs.tests.metaserver.promisee import Promisee
+from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+
+ANNA = 1000
+USER = Access(20, "user", uid=ANNA, groups=[ANNA])
+MISSING = Code.STALE_HANDLE
+
+
+class Tree:
+    """``/top/inner/file`` and ``/beside/outside``, which belong to root and are open to all."""
+
+    def __init__(self, metaserver):
+        self.server = metaserver
+        self.owner = metaserver.owner
+
+    async def grow(self):
+        self.top = await self.directory(b"top")
+        self.inner = await self.directory(b"inner", self.top)
+        self.beside = await self.directory(b"beside")
+        self.file = await self.owner.create("file", parent=self.inner)
+        self.outside = await self.owner.create("outside", parent=self.beside)
+        for file in (self.file, self.outside):
+            await self.chmod(file, 0o666)
+        return self
+
+    async def directory(self, name, parent=1, mode=0o777):
+        made = await self.owner.change(meta.MakeDirectory(parent, name, mode, 0, 0))
+        return made.attributes.inode
+
+    async def chmod(self, inode, mode):
+        await self.owner.change(meta.SetAttributes(inode, mode=mode))
+
+    async def machine(self, access=USER, kind=Client):
+        await self.owner.change(AddAccess(access))
+        self.server.network.speaker = Speaker(CLUSTER, CLIENT, access.number)
+        client = kind(self.server)
+        await client.open_session()
+        return client
+
+    async def limited_to(self, directory):
+        return await self.machine(Access(21, "subtree", volume=-directory))
+
+
+@pytest.fixture
+async def tree(server):  # noqa: F811
+    return await Tree(server).grow()
+
+
+async def error(client, request):
+    """The code of the refusal, or None."""
+    try:
+        await (client.change if isinstance(request, meta.Change) else client.call)(request)
+    except TideError as refusal:
+        return refusal.code
+    return None
+
+
+def read(inode):
+    return meta.GetContent(inode, 0)
+
+
+def truncate(inode):
+    return meta.SetAttributes(inode, size=1)
+
+
+def create(parent):
+    return meta.Create(parent, b"new", Kind.FILE, 0o644, ANNA, ANNA, 0, True, False)
+
+
+def made(request, inode=0):
+    return modlog.Made(request.METHOD, list(as_sent(request)), 1, 0, inode)
+
+
+async def test_a_closed_directory_closes_everything_below(tree):
+    user = await tree.machine()
+    requests = [
+        *(read(tree.file), truncate(tree.file), meta.Open(tree.file, 0)),
+        *(meta.Lookup(tree.inner, b"file"), create(tree.inner)),
+        meta.Link(tree.file, tree.beside, b"link"),
+    ]
+    await tree.chmod(tree.top, 0o700)
+    assert [await error(user, one) for one in requests] == [MISSING] * len(requests)
+    assert await error(user, meta.GetAttributes(tree.top)) is None
+    await tree.chmod(tree.top, 0o711)
+    assert [await error(user, one) for one in requests] == [None] * len(requests)
+
+
+async def test_each_step_of_a_compound_needs_a_path(tree):
+    user = await tree.machine()
+    await tree.chmod(tree.top, 0o700)
+    steps = [meta.Step(meta.GetAttributes.METHOD, [one]) for one in (tree.outside, tree.file)]
+    reply = await user.call(meta.Compound(steps))
+    assert (len(reply.outcomes), reply.code) == (1, MISSING)
+
+
+async def test_an_access_list_of_an_ancestor_counts(tree):
+    user = await tree.machine()
+    others = [AclEntry(tag, 7) for tag in (Tag.GROUP_OBJ, Tag.MASK, Tag.OTHER)]
+    all_but_anna = (AclEntry(Tag.USER_OBJ, 7), AclEntry(Tag.USER, 6, ANNA), *others)
+    await tree.owner.change(meta.SetXattr(tree.top, ACCESS, encode(all_but_anna), 0))
+    assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_one_link_with_a_path_is_enough(tree):
+    user = await tree.machine()
+    await tree.chmod(tree.top, 0o700)
+    await tree.owner.change(meta.Link(tree.file, tree.beside, b"link"))
+    assert await error(user, read(tree.file)) is None
+
+
+async def test_among_very_many_links_the_one_that_was_looked_up_counts(tree):
+    user = await tree.machine()
+    await tree.chmod(tree.top, 0o700)
+    for number in range(2 * LINKED_DIRECTORIES_MAX):
+        closed = await tree.directory(b"%d" % number, mode=0o700)
+        await tree.owner.change(meta.Link(tree.file, closed, b"link"))
+    last = await tree.directory(b"last")
+    await tree.owner.change(meta.Link(tree.file, last, b"link"))
+    assert await error(user, read(tree.file)) is MISSING, "not all links are examined"
+    await user.call(meta.Lookup(last, b"link"))
+    assert await error(user, read(tree.file)) is None
+    await tree.owner.change(meta.Unlink(last, b"link"))
+    assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_an_open_file_needs_no_path_until_it_is_closed(tree):
+    user = await tree.machine()
+    await user.call(meta.Open(tree.file, 0))
+    await tree.chmod(tree.top, 0o700)
+    await user.resume([tree.file])
+    assert [await error(user, one(tree.file)) for one in (read, truncate)] == [None, None]
+    await user.call(meta.Release([tree.file]))
+    assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_a_file_without_a_name_is_only_for_sessions_that_have_it_open(tree):
+    user = await tree.machine()
+    await user.call(meta.Open(tree.file, 0))
+    await tree.owner.call(meta.Open(tree.outside, 0))
+    await tree.owner.change(meta.Unlink(tree.inner, b"file"))
+    await tree.owner.change(meta.Unlink(tree.beside, b"outside"))
+    await user.resume([tree.file, tree.outside])
+    assert await error(user, truncate(tree.file)) is None
+    assert await error(user, read(tree.outside)) is MISSING
+
+
+async def test_a_new_leader_believes_in_open_orphans_only(tree):
+    user = await tree.machine()
+    unnamed = await user.change(meta.CreateUnnamed(tree.inner, 0o600, ANNA, ANNA, 0, False))
+    await tree.chmod(tree.top, 0o700)
+    await tree.server.stop()
+    await tree.server.start()
+    await user.resume([unnamed.attributes.inode, tree.file])
+    assert await error(user, truncate(unnamed.attributes.inode)) is None
+    assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_naming_a_file_as_open_or_leased_gives_no_path(tree):
+    user = await tree.machine(kind=Promisee)
+    await tree.chmod(tree.top, 0o700)
+    for open_inodes in ([tree.file], [tree.file], []):
+        await user.resume(open_inodes, claims=[tree.file])
+        assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_a_file_can_be_opened_under_its_lease(tree):
+    user = await tree.machine(kind=Promisee)
+    await user.promised(tree.file)
+    await user.promised(tree.inner)
+    await tree.chmod(tree.top, 0o700)
+    assert await error(user, meta.Open(tree.file, 0)) is None
+    assert await error(user, meta.Lookup(tree.inner, b"file")) is MISSING
+
+
+async def test_a_listing_without_search_permission_gives_no_path(tree):
+    user = await tree.machine(kind=Promisee)
+    await tree.chmod(tree.inner, 0o744)
+    assert (await user.call(meta.ReadDirectory(tree.inner, 0, 10))).entries
+    assert (await user.call(Confirm([tree.file]))).attributes == []
+    assert await error(user, read(tree.file)) is MISSING
+
+
+async def test_only_the_changes_of_a_batch_without_a_path_are_refused(tree):
+    user = await tree.machine(kind=Promisee)
+    leased = await tree.directory(b"leased", tree.top)
+    assert await user.claim(leased)
+    await tree.chmod(tree.top, 0o700)
+    log = await user.change(modlog.BeginLog(0))
+    changes = [
+        made(create(leased), log.first),
+        made(truncate(log.first)),
+        made(create(tree.inner), log.first + 1),
+        made(truncate(tree.file)),
+        made(truncate(tree.outside)),
+    ]
+    reply = await user.change(modlog.Reintegrate(log.log, 1, changes))
+    assert [one.at for one in reply.refused] == [2, 3]
+
+
+async def test_a_batch_gives_no_lease_on_the_future_files_of_others(tree):
+    user = await tree.machine(kind=Promisee)
+    await tree.chmod(tree.top, 0o700)
+    log = await user.change(modlog.BeginLog(0))
+    future = log.first + log.count
+    await user.change(modlog.Reintegrate(log.log, 1, [made(create(tree.beside), future)]))
+    assert await tree.owner.create("secret", parent=tree.top) == future
+    assert await error(user, read(future)) is MISSING
+
+
+async def test_a_change_is_repeated_after_its_path_was_closed(tree):
+    user = await tree.machine()
+    first = await user.change(create(tree.inner), sequence=1)
+    await tree.chmod(tree.top, 0o700)
+    assert await user.change(create(tree.inner), sequence=1) == first
+
+
+async def test_a_snapshot_needs_the_live_path_and_the_old_one(tree):
+    user = await tree.machine()
+    opened = await tree.owner.change(CreateSnapshot(tree.top, b"open"))
+    await tree.chmod(tree.inner, 0o700)
+    closed = await tree.owner.change(CreateSnapshot(tree.top, b"closed"))
+    await tree.chmod(tree.inner, 0o777)
+    assert await error(user, read(inode_in(opened.number, tree.file))) is None
+    assert await error(user, read(inode_in(closed.number, tree.file))) is MISSING
+    assert await error(user, read(inode_in(opened.number, tree.outside))) is MISSING
+    await tree.chmod(tree.top, 0o700)
+    assert await error(user, read(inode_in(opened.number, tree.file))) is MISSING
+
+
+async def test_a_directory_is_the_whole_file_system_of_its_machine(tree):
+    machine = await tree.limited_to(tree.top)
+    assert (await machine.call(meta.Lookup(tree.top, b".."))).attributes.inode == tree.top
+    assert [one.root for one in (await machine.call(ListVolumes())).volumes] == [tree.top]
+    assert await error(machine, truncate(tree.file)) is None
+    for request in (
+        *(read(tree.outside), truncate(tree.outside), meta.GetAttributes(1), create(tree.beside)),
+        meta.Link(tree.outside, tree.top, b"link"),
+        meta.Rename(tree.inner, b"file", tree.beside, b"file", 0),
+        meta.Rename(1, b"top", tree.top, b"top", 0),
+    ):
+        assert await error(machine, request) is MISSING, request
+
+
+async def test_the_limit_follows_renames(tree):
+    machine = await tree.limited_to(tree.top)
+    await tree.owner.change(meta.Rename(1, b"top", tree.beside, b"renamed", 0))
+    assert await error(machine, read(tree.file)) is None
+    await tree.owner.change(meta.Rename(tree.top, b"inner", 1, b"inner", 0))
+    await tree.owner.change(meta.Rename(tree.beside, b"outside", tree.top, b"inside", 0))
+    assert await error(machine, read(tree.file)) is MISSING
+    assert await error(machine, read(tree.outside)) is None
+
+
+async def test_a_directory_can_be_combined_with_the_other_limits(tree):
+    await tree.chmod(tree.top, 0o700)
+    await tree.chmod(tree.outside, 0o600)
+    machine = await tree.machine(replace(USER, volume=-tree.inner, read_only=True))
+    assert await error(machine, read(tree.file)) is None
+    assert await error(machine, truncate(tree.file)) is Code.READ_ONLY
+    assert await error(machine, read(tree.outside)) is MISSING
+
+
+async def test_snapshots_of_ancestors_are_outside(tree):
+    machine = await tree.limited_to(tree.top)
+    above = await tree.owner.change(CreateSnapshot(1, b"above"))
+    own = await tree.owner.change(CreateSnapshot(tree.top, b"own"))
+    assert await error(machine, read(inode_in(own.number, tree.file))) is None
+    assert await error(machine, read(inode_in(own.number, tree.outside))) is MISSING
+    assert await error(machine, read(inode_in(above.number, tree.file))) is MISSING
+
+
+async def test_the_trash_is_outside_even_of_the_root_of_a_volume(tree):
+    machine = await tree.limited_to(1)
+    await tree.owner.change(SetTrash(0, 3_600))
+    await tree.owner.change(meta.Unlink(tree.inner, b"file"))
+
+    async def has_trash():
+        return await error(tree.owner, meta.Lookup(1, TRASH_NAME)) is None
+
+    await eventually(has_trash)
+    assert await error(machine, meta.Lookup(1, TRASH_NAME)) is Code.NO_ENTRY
+    assert await error(machine, meta.ReadDirectory(inode_in(TRASH, 1), 0, 10)) is MISSING
+    assert await error(machine, read(tree.file)) is MISSING
