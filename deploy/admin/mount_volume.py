@@ -66,7 +66,7 @@ def choose_volume(
     if own and not options.volume:
         volume = next((one for one in listed if one.root == own), None)
     if volume is None and own:
-        raise Failure(Exit.WRONG, "the volume that this machine may use was removed")
+        raise Failure(Exit.WRONG, "the volume or directory that this machine may use was removed")
     if volume is None:
         return VolumeRoot(ROOT, options.mode)
     asks = bool(volume.mode) and not options.is_mode_asked

@@ -91,7 +91,7 @@ class Admission:
         speaker = Speaker(self._cluster, CLIENT, access.number)
         log.info("%s has got an identity", access.name)
         certificate = issue(authority, speaker, request.public_key)
-        return Enrolled(self._cluster, certificate, access.volume, access.read_only, access.servers)
+        return Enrolled(self._cluster, certificate, access.root, access.read_only, access.servers)
 
     async def identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""

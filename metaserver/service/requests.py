@@ -78,7 +78,7 @@ class Service:
             self._check_alive,
             lambda: leader.sessions.orphans.frees_space,
         )
-        self._authorization = Authorization(leader.state)
+        self._authorization = Authorization(leader.state, leader.sessions)
         self._incidents = IncidentLog()
         self._resuming: dict[Peer, meta.ResumeSession] = {}
         """The parts so far of a ResumeSession that comes in several."""
@@ -155,7 +155,12 @@ class Service:
             message = self._authorization.visible(incoming.peer, message)
         request = incoming.request
         number = getattr(request, "inode", 0) or getattr(request, "parent", 0)
-        if type(request) is not Claim and not _tells_of_trash(request, number, message):
+        may_lease = self._authorization.replying(incoming.peer, message)
+        if (
+            may_lease
+            and type(request) is not Claim
+            and not _tells_of_trash(request, number, message)
+        ):
             message = self._recalls.promised(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
 
@@ -210,7 +215,7 @@ class Service:
             return self._coherence.read(session, request, answer)
 
         def checked() -> Answered:  # what is recalled first may change the permissions
-            self._authorization.check_read(access, request)
+            self._authorization.check_read(access, request, session)
             return answer()
 
         return self._coherence.read(session, request, checked)
@@ -221,7 +226,13 @@ class Service:
         def perform(step: Request[Any]) -> Answered:
             return self._answer(self._admitted(step, caller), caller)
 
-        return Execution(parse(request), perform).start()
+        async def perform_later(step: Request[Any]) -> Answer:
+            await trio.lowlevel.checkpoint()  # the path check of each step may take milliseconds
+            found = perform(step)
+            return found if isinstance(found, Answer) else await found
+
+        is_limited = self._authorization.limits(caller.peer) is not None
+        return Execution(parse(request), perform_later if is_limited else perform).start()
 
     async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
         """A change that is a step of a compound."""
@@ -364,6 +375,7 @@ class Service:
         if self._authorization.limits(caller.peer) is not None:
             # It is not believed: these could be the chunks of others. It writes its bytes again.
             reserved = [one for one in reserved if one[2] in self._chunks.reservations]
+        self._authorization.resuming(caller.peer, request)
         self._leader.resume(request.session, request.open_inodes, reserved)
         self._bind(caller.peer, request.session)
         for inode in request.claims:

@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from ...fs.acl import NAMES as ACLS
-from ...fs.messages import locks, meta, modlog, promises, raft, trash, volumes
+from ...fs.messages import locks, meta, modlog, promises, raft, trash, tree_size, volumes
 from ...fs.messages.base import Request
 
 
@@ -152,6 +152,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     promises.ClaimFree: _of_inodes(Need.KNOW),
     promises.Confirm: _of_inodes(Need.KNOW),
     promises.GetContents: _of_inodes(Need.READ),
+    tree_size.GetTreeSize: _of_inode(Need.READ),
     volumes.ListVolumes: _nothing,
     raft.GetMember: _nothing,
 }

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...fs.codec import Buffer
-from ...fs.messages import access, locks, meta, names, snapshots, volumes
+from ...fs.messages import access, locks, meta, names, snapshots, tree_size, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot
@@ -20,6 +20,7 @@ from .snapshot_reads import (
     snapshot_with,
 )
 from .trash_reads import is_trash, look_up_trash
+from .tree_reads import get_names, get_tree_size
 
 
 class Answer(NamedTuple):
@@ -133,6 +134,8 @@ READS: dict[type[Request[Any]], Callable[[State, Any], Answer]] = {
     meta.GetContent: _with_snapshots(_get_content),
     meta.GetExtents: _with_snapshots(_get_extents),
     names.FindNames: _find_names,
+    names.GetNames: lambda state, request: Answer(get_names(state, request)),
+    tree_size.GetTreeSize: lambda state, request: Answer(get_tree_size(state, request)),
     locks.GetSessionLocks: _get_session_locks,
     locks.TestLock: _test_lock,
     locks.ListLocks: _list_locks,

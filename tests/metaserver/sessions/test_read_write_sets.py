@@ -185,6 +185,8 @@ def test_each_read_says_what_it_asks_about():
     """But for those that tell nothing about an inode that a session could hold alone."""
     about_none = {
         "FindNames",
+        "GetNames",
+        "GetTreeSize",
         "GetSessionLocks",
         "ListVolumes",
         "ListAccess",
