@@ -35,6 +35,7 @@ COMMANDS = {
     "snapshot": (".commands.snapshot", "Keep directories as they are: .snapshots/NAME"),
     "trash": (".commands.trash", "List, restore and purge deleted files"),
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
+    "du": (".commands.du", "Show the size of a directory tree, without walking it"),
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
     "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),
     "why": (

@@ -39,6 +39,7 @@ from .privileges import Privileges
 from .promises import Promises
 from .recalls import Recalls
 from .session_locks import SessionLocks
+from .tree_size_xattrs import TreeSizeXattrs
 from .xattrs import ExtendedAttributes
 
 CHUNKS_PATIENCE_MS = 4_000
@@ -169,21 +170,31 @@ class Core:
             self.locks.appender,
             promises=mode.promises,
         )
+        mount_xattrs = MountXattrs(
+            meta,
+            clock,
+            mode,
+            self.files,
+            self.metadata,
+            self.open_files,
+            self.locks.manager.held,
+            environment.overview,
+            copies,
+        )
+        sizes = TreeSizeXattrs(
+            meta,
+            self.files,
+            self.writer,
+            self.reintegrator,
+            self.local,
+            publishes_on_close=mode.sessions,
+        )
+        mount_xattrs.values.update(sizes.values)
         self.xattrs = ExtendedAttributes(
             meta,
             self.metadata,
             self.local_changes,
-            MountXattrs(
-                meta,
-                clock,
-                mode,
-                self.files,
-                self.metadata,
-                self.open_files,
-                self.locks.manager.held,
-                environment.overview,
-                copies,
-            ),
+            mount_xattrs,
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)

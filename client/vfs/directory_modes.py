@@ -13,7 +13,7 @@ from ...fs.attributes import MODE_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_LOOKED_AT_MAX
 from ...fs.messages.meta import Lookup, Node, RemoveXattr, SetXattr
-from ...fs.messages.names import FindNames, FoundName
+from ...fs.messages.names import FindNames, FoundName, GetNames
 from ..modes import mode_named
 from ..servers.future import settled
 from ..servers.interface import MetaServers
@@ -76,6 +76,12 @@ class DirectoryModes:
 
     async def _name_of(self, directory: int) -> FoundName:
         """The name of a directory in its parent; NO_ENTRY if it has none."""
+        try:
+            for found in (await self._meta.call(GetNames([directory]))).found:
+                return found
+        except TideError as error:
+            if error.code not in (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED):
+                raise
         parent = (await self._meta.call(Lookup(directory, b".."))).attributes.inode
         behind = b""
         while True:

@@ -25,6 +25,7 @@ from ..file_io.file_table import FileTable
 from ..locks.table import LockTable
 from ..modes import Ground, Mode
 from ..servers.interface import MetaServers
+from ..servers.maybe_awaitable import MaybeAwaitable
 from .metadata import LocalCopies, Metadata
 from .open_files import OpenFiles
 
@@ -62,7 +63,7 @@ class MountXattrs:
         self._held = held
         self._overview = overview
         self._copies = copies
-        self.values: dict[bytes, Callable[[int], bytes]] = {
+        self.values: dict[bytes, Callable[[int], MaybeAwaitable[bytes]]] = {
             FENCE_XATTR: self._fence,
             MODE_XATTR: lambda inode: mode.name.encode(),
             STATS_XATTR: lambda inode: _json(self._stats()),

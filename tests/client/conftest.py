@@ -43,6 +43,7 @@ from tidefs.metaserver.state.entries import (
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks
 from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.tree_reads import get_names
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -372,6 +373,7 @@ class FakeMeta:
             meta.ListXattrs: lambda inode: meta.Names(state.xattr_names(inode)),
             meta.GetXattr: lambda *which: meta.Value(state.xattr(*which)),
             names.FindNames: lambda *_: state.find_names(request),
+            names.GetNames: lambda *_: get_names(state, request),
             meta.GetSpace: self._space,
             meta.GetLayout: lambda *_: self.layout(request),
             meta.GetExtents: state.extents,
