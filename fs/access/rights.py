@@ -21,6 +21,7 @@ from ..messages import (
     snapshot_usage,
     snapshots,
     trash,
+    tree_size,
     volumes,
 )
 from ..messages.base import METHODS, Request
@@ -42,7 +43,7 @@ OF_ALL_CLIENTS = frozenset(
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
-        *(volumes.ListVolumes, raft.GetMember),
+        *(volumes.ListVolumes, raft.GetMember, tree_size.GetTreeSize),
     }
 )
 
@@ -50,7 +51,7 @@ OF_THE_UNLIMITED = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
-        *(names.FindNames, locks.ListLocks),
+        *(names.FindNames, names.GetNames, locks.ListLocks),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.ListSnapshots),
         *(snapshots.SetSchedule, snapshots.SetTrash, snapshots.ListChanges),
         snapshot_usage.ListSnapshotUsage,
@@ -61,7 +62,7 @@ OF_THE_UNLIMITED = frozenset(
         chunkservers.ForgetChunkservers,
     }
 )
-"""What a client may not ask whose access is limited to a volume, to reading, or to one user."""
+"""What a client may not ask whose access is limited, by any option of `tidefs access add`."""
 
 OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
 
