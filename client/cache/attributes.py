@@ -11,11 +11,15 @@ from itertools import islice
 import msgspec
 
 from ...fs.attributes import Attributes, Kind
+from ...fs.ids import ROOT
 from ...fs.limits import ATTRIBUTES_CACHED_MAX, KERNEL_LEASE_MARGIN_MS
+from ...fs.messages.promises import Scope
 from ...fs.ports.clock import Clock
 from ..modes import Ground, Trust
 
 NS_PER_MS = 1_000_000
+ROOT_SCOPE = Scope(ROOT, [])
+"""The scope of an inode whose claim names none."""
 
 
 class Cached:
@@ -29,6 +33,7 @@ class Cached:
         "limited",
         "parent",
         "promise",
+        "scope",
         "seen_ns",
         "target",
         "trusted_until_ns",
@@ -47,6 +52,8 @@ class Cached:
         """The number of its exclusive promise."""
         self.limited = False
         """Changes must go to the servers, also when it is held exclusively."""
+        self.scope = ROOT_SCOPE
+        """Its volume and the quotas there, as of its last exclusive promise."""
         self.changing = 0
         """How many changes by this client are in flight: others may see them before the reply
         comes."""
@@ -213,7 +220,7 @@ class AttributesCache:
         known = self._known.get(inode)
         return known is not None and known.exclusive and known.promise == self.connection
 
-    def claim(self, inode: int, *, limited: bool = False) -> None:
+    def claim(self, inode: int, scope: Scope | None = None, *, limited: bool = False) -> None:
         """It was promised to this client exclusively. ``limited``: see ``Node``."""
         known = self._known.get(inode)
         if known is not None:
@@ -222,6 +229,7 @@ class AttributesCache:
                 known.claim = self._claims
             known.exclusive = known.promise == self.connection
             known.limited = limited
+            known.scope = scope or ROOT_SCOPE
 
     def recall(self, inode: int) -> None:
         """Its promise ends."""

@@ -53,7 +53,8 @@ async def fetch_layout(
     session: int | None = None,
 ) -> Layout:
     """Where chunks are: see GetLayout."""
-    reply = await backend.meta.call(GetLayout(inode, first, count, write), session=session)
+    request = GetLayout(inode, first, count, write, backend.reintegrator.volume_of_new(inode))
+    reply = await backend.meta.call(request, session=session)
     if reply.capabilities:
         backend.chunks.learn(reply, write=write)
     return reply

@@ -85,6 +85,12 @@ class Record:
         return self.after[0].inode if isinstance(self.request, MAKING) else 0
 
     @property
+    def changes_owner(self) -> bool:
+        """Whether it gives its inode another user or group."""
+        before, after = self.before, self.after[0]
+        return before is not None and (before.uid, before.gid) != (after.uid, after.gid)
+
+    @property
     def reply(self) -> Message:
         """What the servers answer to it."""
         first, *others = self.after
@@ -170,6 +176,8 @@ class ModificationLog:
         self._made: set[int] = set()
         self.kept: dict[int, int] = {}
         """The files with bytes that need chunks: how many records stand for them."""
+        self._transferred: set[int] = set()
+        """The inodes in the log that a change has given another user or group."""
         self._written: dict[int, Record] = {}
         """By inode, the record for its bytes, if nothing has changed the inode since."""
         self.count = 0
@@ -196,6 +204,8 @@ class ModificationLog:
             self.kept[inode] = self.kept.get(inode, 0) + 1
         elif record.made_inode:
             self._made.add(inode)
+        elif record.changes_owner:
+            self._transferred.add(inode)
 
     def written(self, inode: int) -> Record | None:
         """The record for the bytes of a file, if nothing has changed the inode since and the record
@@ -222,6 +232,10 @@ class ModificationLog:
         """Whether the inode is created by the log, so that no server knows it."""
         return inode in self._made
 
+    def is_transferred(self, inode: int) -> bool:
+        """Whether the servers may know the inode with another user or group than it has here."""
+        return inode in self._transferred
+
     def touched(self) -> list[int]:
         """All inodes that the log changes."""
         return list(self._touched)
@@ -235,6 +249,7 @@ class ModificationLog:
         for record in self._records:
             record.renumber(numbers)
         self._made = {numbers.get(inode, inode) for inode in self._made}
+        self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
         _move(self._touched, numbers)
         _move(self.kept, numbers)
         _move(self._written, numbers)
@@ -266,6 +281,7 @@ class ModificationLog:
                 self._made.discard(record.made_inode)
             for attributes in record.after:
                 _count_down(self._touched, attributes.inode)
+        self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:
         """Take all changes out, because this machine keeps them in another place."""

@@ -33,7 +33,8 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ..cache.attributes import AttributesCache
+from ...fs.messages.promises import Scope
+from ..cache.attributes import ROOT_SCOPE, AttributesCache
 from ..cache.dentries import ABSENT, Absence, DentryCache
 
 SYMLINK_MODE = 0o777
@@ -57,8 +58,19 @@ class ExclusiveView:
         return None if known is None or known.changing or known.limited else known.attributes
 
     def lookup(self, parent: int, name: bytes) -> int | Absence | None:
-        """The inode of a name in a directory that is held exclusively; None: it is not known."""
-        return self._names.get(parent, name)
+        """The inode of a name in a directory that is held exclusively. None: it is not known, or it
+        may be the root of another volume, which cannot be removed or renamed (EBUSY)."""
+        found = self._names.get(parent, name)
+        return None if isinstance(found, int) and not self.in_one_volume(parent, found) else found
+
+    def scope(self, inode: int) -> Scope:
+        """The scope of an inode that is or was held exclusively."""
+        known = self._attributes.peek(inode)
+        return ROOT_SCOPE if known is None else known.scope
+
+    def in_one_volume(self, inode: int, other: int) -> bool:
+        """Whether two such inodes are in the same volume. No name leads across (EXDEV)."""
+        return self.scope(inode).volume == self.scope(other).volume
 
 
 class Prediction(NamedTuple):
@@ -159,7 +171,7 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
     directory = _directory_without(view, request.parent, request.name)
     if inode is None or directory is None or not 0 < inode.links < LINKS_MAX:
         return None
-    if inode.kind is Kind.DIRECTORY:
+    if inode.kind is Kind.DIRECTORY or not view.in_one_volume(inode.inode, directory.inode):
         return None
     after = _changed(inode, now_ns, links=1)
     return Prediction(Entry(after, _with_entries(directory, 1, now_ns), promised=True), inode)
@@ -198,7 +210,8 @@ def _rmdir(
 def _rename(view: ExclusiveView, request: Rename, now_ns: int, number: int) -> Prediction | None:
     """Except exchanges, and directories that move to another parent or replace another one."""
     found = _entry(view, request.parent, request.name)
-    new_directory = view.attributes(request.new_parent)
+    is_within = view.in_one_volume(request.parent, request.new_parent)
+    new_directory = view.attributes(request.new_parent) if is_within else None
     if found is None or new_directory is None or request.flags & ~RenameFlags.NOREPLACE:
         return None
     directory, moved = found

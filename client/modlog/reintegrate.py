@@ -12,6 +12,8 @@ All of the log is sent each time, in order. So nobody sees an effect before its 
 client that dies the servers have a prefix of its changes. Bytes of new files that need chunks are
 on the chunkservers before the batch that names them is sent.
 
+Under a quota, a change is made here only if the budgets of this mount cover it (`budgets.py`).
+
 The log outlives the session. When the session expires, other clients may change the same inodes.
 Then each change is sent with the version on which it is based, and refused if the inode has another
 one, as in Coda's reintegration. A refused change is lost, and reported: to the log of this process,
@@ -32,6 +34,7 @@ itself (``hand_over``). Until the servers answer again there is no log, and noth
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -41,6 +44,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
 from ...fs.limits import (
     INLINE_MAX_BYTES,
     KEPT_FILE_MAX_BYTES,
@@ -58,8 +62,11 @@ from ...fs.messages.meta import (
     Create,
     GetLayout,
     GetSpace,
+    RemoveDirectory,
+    Rename,
     ReportFailure,
     SetAttributes,
+    Unlink,
 )
 from ...fs.messages.modlog import BeginLog, LogBegun, Refused, Reintegrate, Reintegrated
 from ...fs.messages.promises import Claim
@@ -67,6 +74,7 @@ from ...fs.ports.clock import Clock
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
+from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, ModificationLog, Record, Stage, Staged, attributes_in
 from .predict import ExclusiveView, predict
@@ -80,7 +88,8 @@ _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure)
 _ROOM = GetSpace()
-_ABOUT_ROOM = (_ROOM, GetSpace(was_refused=True))
+_ROOM_OF_CLUSTER = GetSpace(without_quotas=True)
+_ABOUT_ROOM = (_ROOM, _ROOM_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is sent again: in another session, or with other chunks."""
@@ -128,6 +137,8 @@ class Reintegrator:
         self.accepted: Callable[[list[Record]], None] | None = None
         """Called when the servers have carried out changes as predicted."""
         self.stage: Stage
+        self.is_scoped = False
+        """Whether the servers are known to name the scopes of claims."""
         self._meta = meta
         self._clock = clock
         self._view = view
@@ -137,6 +148,7 @@ class Reintegrator:
         self.touches = changes.touches
         self.is_new = changes.is_new
         self._in_place = InPlaceSyncs()
+        self._budgets = Budgets(clock)
         self._numbers: LogBegun | None = None
         self._begun_in = 0
         """The session in which the servers know the log; 0: they may not know it."""
@@ -163,6 +175,8 @@ class Reintegrator:
         self._is_urgent = False
         self._free_bytes = 0
         self._free_until_ns = 0
+        self._is_free_space_wrong = False
+        """Whether the quota of the root volume may have been taken for the free space."""
         if enabled:
             meta.go_first(self)
 
@@ -182,10 +196,45 @@ class Reintegrator:
         record = Record(
             logged, b"".join(payload), now_ns, predicted.before, attributes_in(predicted.reply)
         )
+        charges = self._charges(record)
+        if not self._is_covered(charges):
+            return None
+        self._spend(charges)
         if record.made_inode:
             self._next_number()
         self._add(record)
         return cast(R, predicted.reply)
+
+    def _charges(self, record: Record) -> Charges:
+        """What a change means for the quotas."""
+        first = record.after[0]
+        scope = self._view.scope(record.after[1].inode if record.made_inode else first.inode)
+        if not scope.quotas:
+            return {}
+        is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
+        if not is_removal:
+            return charges_of(scope, record.before, first)
+        return charges_of(scope, next((one for one in record.after if not one.links), None), None)
+
+    def _charges_for_bytes(self, known: Attributes, stored_bytes: int) -> Charges:
+        """The same for a file that will store so many bytes."""
+        scope = self._view.scope(known.inode)
+        if not scope.quotas:
+            return {}
+        return charges_of(scope, known, replace(known, stored_bytes=stored_bytes))
+
+    def _is_covered(self, charges: Charges) -> bool:
+        if not charges or self._budgets.cover(charges):
+            return True
+        if self._budgets.is_wanted:
+            self._more.set()
+        return False
+
+    def _spend(self, charges: Charges) -> None:
+        if charges:
+            self._budgets.spend(charges)
+            if self._budgets.is_wanted:
+                self._more.set()
 
     def _add(self, record: Record) -> None:
         self._log.add(record)
@@ -194,11 +243,13 @@ class Reintegrator:
 
     def can_write(self, inode: int, end: int) -> bool:
         """Whether a Commit of bytes of this file up to ``end`` can certainly be made here."""
+        if end > INLINE_MAX_BYTES or not self._accepts():
+            return False
+        known = self._view.attributes(inode)
         return (
-            end <= INLINE_MAX_BYTES
-            and self._accepts()
-            and self._view.attributes(inode) is not None
+            known is not None
             and self._view.is_inline(inode)
+            and self._is_covered(self._charges_for_bytes(known, max(known.stored_bytes, end)))
         )
 
     def keeps(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
@@ -210,10 +261,21 @@ class Reintegrator:
         if known is None:
             return None
         if self._log.is_new(file.inode):
-            return known if end <= KEPT_FILE_MAX_BYTES else None
-        if start <= known.size == known.stored_bytes:
-            return known
-        return known if end <= known.size and file.is_stored(start, end) else None
+            is_certain = end <= KEPT_FILE_MAX_BYTES
+        else:
+            is_certain = start <= known.size == known.stored_bytes or (
+                end <= known.size and file.is_stored(start, end)
+            )
+        if not is_certain:
+            return None
+        charges = self._charges_for_bytes(known, self._stored_at(known, max(end, file.size)))
+        if charges and self._log.is_transferred(file.inode):
+            return None  # an earlier Commit would take the bytes, and charge the previous owner
+        return known if self._is_covered(charges) else None
+
+    def _stored_at(self, known: Attributes, size: int) -> int:
+        """How many bytes a file stores when buffered bytes have brought it to this size."""
+        return size if self._log.is_new(known.inode) else known.stored_bytes + size - known.size
 
     def wrote(
         self, file: BufferedFile, known: Attributes, length: int, now_ns: int, mtime_ns: int | None
@@ -222,8 +284,8 @@ class Reintegrator:
         what ``keeps`` has returned. ``mtime_ns``: the time of the write, if that is not now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
-        grown_bytes = size - known.size
-        stored_bytes = size if self._log.is_new(inode) else known.stored_bytes + grown_bytes
+        stored_bytes = self._stored_at(known, size)
+        self._spend(self._charges_for_bytes(known, stored_bytes))
         after = replace(
             known,
             size=size,
@@ -248,6 +310,10 @@ class Reintegrator:
         """Whether buffered bytes of a file may go to the chunkservers before their batch: the
         servers know the file, and no other client can have changed it."""
         return self._is_exclusive and not self._log.is_new(inode)
+
+    def volume_of_new(self, inode: int) -> int:
+        """The volume of an inode that no server knows; the root volume for any other inode."""
+        return self._view.scope(inode).volume if self._log.is_new(inode) else ROOT
 
     def is_prepared(self, inode: int) -> bool:
         """Whether an fsync of the file needs to sync its bytes only: see `in_place_sync.py`."""
@@ -280,8 +346,9 @@ class Reintegrator:
     def _next_number(self) -> None:
         assert self._numbers is not None
         self._next_inode += 1
-        if self._next_inode == self._numbers.first + self._numbers.count:
+        if self._next_inode >= self._numbers.first + self._numbers.count:
             self._next_inode = 0  # until there is a new range
+            self._more.set()
 
     # --- the content of the log ----------------------------------------------------------------
 
@@ -316,26 +383,53 @@ class Reintegrator:
     async def run(self) -> None:
         """Send the log in time, for ever."""
         while True:
-            await self._more.wait()
+            with trio.move_on_after(IDLE_MS / 1000 if self._budgets.is_any else math.inf) as idle:
+                await self._more.wait()
             await self._may_send.wait()
             self._more = trio.Event()
             try:
                 if self._needs_log:
                     await self.flush()  # the inodes with numbers of the previous range
                     await self._batches.start(self._begin)
+                if self._is_free_space_wrong:
+                    await self._ask_free_space()
+                if self._budgets.is_wanted or idle.cancelled_caught:
+                    await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
-                    while not (self._is_large or self._is_urgent or self._needs_log):
+                    while not (self._is_large or self._is_urgent or self._needs_servers):
                         await self._more.wait()
                         self._more = trio.Event()
                 self._is_timed = self._is_urgent = False
                 await self.flush()
-                if self._needs_log:
+                if self._needs_servers:
                     self._more.set()
             except TideError as error:
                 log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._more.set()
+
+    async def _reserve(self, *, anew: bool) -> None:
+        """Get the wanted budgets. Like every change, the request follows the log."""
+        request = self._budgets.request(anew=anew)
+        try:
+            reply = await self._meta.call(request, session=self._meta.session)
+        except TideError as error:
+            log.debug("no budget is granted, so changes wait for the servers: %s", error)
+            self._budgets.answered({})
+        else:
+            self._budgets.answered(dict(reply.granted))
+
+    def give_up_budgets(self) -> bool:
+        """The budgets are recalled; whether the log must be sent before the answer."""
+        self._budgets.void()
+        return self.is_any
+
+    def scopes_named(self) -> None:
+        """The servers have named the scope of a claim."""
+        if not self.is_scoped:
+            self.is_scoped = True
+            self._is_free_space_wrong = self._free_bytes < ROOM_TO_KEEP_BYTES
 
     def hurry(self) -> None:
         """Send the log now."""
@@ -344,7 +438,7 @@ class Reintegrator:
 
     def wanted(self) -> None:
         """An inode is held exclusively, so that a log may be needed."""
-        if self.enabled and self._needs_log:
+        if self.enabled and self._needs_servers:
             self._more.set()
 
     async def flush(self) -> None:
@@ -362,6 +456,11 @@ class Reintegrator:
     def _needs_log(self) -> bool:
         """Whether the numbers for new inodes are used up, or there is a new session."""
         return not self._next_inode or self._begun_in != self._meta.session
+
+    @property
+    def _needs_servers(self) -> bool:
+        """Whether ``run`` has something to ask for."""
+        return self._needs_log or self._budgets.is_wanted or self._is_free_space_wrong
 
     async def _begin(self) -> None:
         """Begin a log in this session, unless a batch has just done so."""
@@ -513,12 +612,16 @@ class Reintegrator:
         return found
 
     async def _ask_free_space(self) -> None:
-        self._free_bytes = (await self._meta.call(_ROOM)).free_bytes
+        self._is_free_space_wrong = False
+        request = _ROOM_OF_CLUSTER if self.is_scoped else _ROOM
+        self._free_bytes = (await self._meta.call(request)).free_bytes
         self._free_until_ns = self._clock.monotonic_ns() + ROOM_KNOWN_MS * NS_PER_MS
 
     def not_alone(self) -> None:
-        """Other clients may have changed the inodes in the log."""
+        """Other clients may have changed the inodes in the log: the session has ended, and its
+        budgets with it."""
         self._is_exclusive = not self._log.count
+        self._budgets.void()
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """The servers have forgotten the log: move its changes to a new one, in which new inodes
@@ -562,6 +665,7 @@ class Reintegrator:
         self._numbers, self._next_inode, self._begun_in = None, 0, 0
         self._sent, self._is_new_log, self._is_exclusive = 0, False, True
         self._in_place.forget()
+        self._budgets.void()
         self._may_send = trio.Event()
         return unsent, stopped
 

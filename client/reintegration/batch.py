@@ -451,7 +451,8 @@ class Batches:
         """The modification log of this session, with numbers for so many new inodes."""
         begun = self._begun
         if begun is None or self._next_inode + inodes > begun.first + begun.count:
-            self._begun = begun = await self._meta.call(BeginLog(0))
+            self._begun = None  # the request may end the log although its reply is lost
+            self._begun = begun = await self._meta.call(BeginLog(0 if begun is None else begun.log))
             self._next_inode, self._batch = begun.first, 1
         return begun
 

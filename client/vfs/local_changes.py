@@ -20,7 +20,7 @@ from ...fs.limits import CLAIM_AGAIN_MS, CONFIRMED_MAX
 from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, Entry
 from ...fs.messages.modlog import MAKING
-from ...fs.messages.promises import Claim, ClaimFree, Nodes
+from ...fs.messages.promises import ClaimFree, Nodes
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..modlog.reintegrate import Reintegrator
@@ -99,8 +99,10 @@ class LocalChanges:
             self._want(getattr(request, "parent", 0))
         elif isinstance(request, MAKING):
             assert isinstance(reply, Entry)
+            directory = self._attributes.get(reply.parent.inode)
+            assert directory is not None, "it is held exclusively"
             self._metadata.absorb(reply.attributes, promised=True)
-            self._attributes.claim(reply.attributes.inode)
+            self._attributes.claim(reply.attributes.inode, directory.scope)
         return reply
 
     def _probably_free(self, request: Change[Any]) -> list[int]:
@@ -141,7 +143,7 @@ class LocalChanges:
 
     async def _claim_directory(self, inode: int) -> None:
         with suppress(TideError):
-            await self._promises.ask(inode, Claim(inode))
+            await self._promises.ask_claim(inode)
         if self._attributes.claimed(inode):
             self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS
         else:  # another client is changing it
@@ -171,11 +173,11 @@ class LocalChanges:
 
         def learn(reply: Nodes) -> bool:
             claimed = reply.attributes if reply.promised else []
-            for attributes in claimed:
+            for at, attributes in enumerate(claimed):
                 self._metadata.absorb(attributes, promised=True)
-                self._attributes.claim(attributes.inode)
+                self._attributes.claim(attributes.inode, reply.scopes[at] if reply.scopes else None)
             if claimed:
                 self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS
             return bool(claimed)
 
-        return then(self._meta.start(ClaimFree(inodes)), learn)
+        return then(self._meta.start(ClaimFree(inodes, self._reintegrator.is_scoped)), learn)

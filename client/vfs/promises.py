@@ -17,7 +17,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONFIRMED_MAX
 from ...fs.messages.meta import Content, GetAttributes, GetContent, Node
-from ...fs.messages.promises import Claim, Confirm, Nodes
+from ...fs.messages.promises import Claim, Claimed, Confirm, Nodes
 from ..file_io.file import File
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
@@ -51,13 +51,15 @@ class Promises:
         self._reintegrator = reintegrator
         self._copies = copies
         self._exist = exist
+        self._tried_scoped_on = 0
+        """The last connection on which a claim was repeated to get its scope."""
 
     async def hold(self, file: File) -> None:
         """Return when the file is promised. No other task runs between that and the return."""
 
         async def ask() -> None:
             if file.inline is False:
-                await self.ask(file.inode, GetAttributes(file.inode))
+                await self._ask_attributes(file.inode)
             else:
                 await self._ask_content(file)
 
@@ -71,7 +73,7 @@ class Promises:
             return
         await ask_until(
             lambda: self._attributes.claimed(file.inode),
-            lambda: self.ask(file.inode, Claim(file.inode)),
+            lambda: self.ask_claim(file.inode),
         )
 
     async def ready_to_write(self, file: File) -> None:
@@ -93,16 +95,38 @@ class Promises:
             raise TideError(Code.SESSION_EXPIRED, f"inode {file.inode} is not held exclusively")
         await self.claim(file)
 
-    async def ask(self, inode: int, request: GetAttributes | Claim) -> None:
+    async def _ask_attributes(self, inode: int) -> None:
         """Ask once. While another client changes the inode, nothing is promised."""
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, promised=reply.promised)
-            if reply.promised and isinstance(request, Claim):
-                self._attributes.claim(inode, limited=reply.limited)
-                self._reintegrator.wanted()
 
-        await self._metadata.ask(inode, request, learn)
+        await self._metadata.ask(inode, GetAttributes(inode), learn)
+
+    async def ask_claim(self, inode: int) -> None:
+        """Ask once for an exclusive promise.
+
+        The first release refuses a request with more fields than it knows. So claims are ``scoped``
+        only after one has been ``limited``, and its repetition has shown that this helps.
+        """
+        reintegrator = self._reintegrator
+
+        def learn(reply: Claimed) -> bool:
+            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            if reply.scope is not None:
+                reintegrator.scopes_named()
+            if reply.promised:
+                self._attributes.claim(inode, reply.scope, limited=reply.limited)
+                reintegrator.wanted()
+            return reply.promised and reply.limited
+
+        is_limited = await self._metadata.ask(inode, Claim(inode, reintegrator.is_scoped), learn)
+        connection = self._attributes.connection
+        is_untried = not reintegrator.is_scoped and self._tried_scoped_on != connection
+        if is_limited and is_untried and reintegrator.enabled:
+            self._tried_scoped_on = connection
+            with suppress(TideError):
+                await self._metadata.ask(inode, Claim(inode, scoped=True), learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:
         """In modes that keep whole files, renew the promises of known inodes, many at a time. Then

@@ -23,7 +23,8 @@ NONE = "none"
 HEADING = ["NAME", "USED", "QUOTA", "FILES", "OF", "COPIES", "MODE", "WHERE"]
 
 
-def _bytes(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+def bytes_or_none(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
+    """The value of an option that is a size; 0 for none."""
     if text is None or text == NONE:
         return None if text is None else 0
     try:
@@ -32,16 +33,23 @@ def _bytes(context: click.Context, parameter: click.Parameter, text: str | None)
         raise click.BadParameter(f"{error.detail}, or {NONE}") from None
     if not size_bytes:
         raise click.BadParameter(f"nothing could be stored; use {NONE} to remove the quota")
-    return size_bytes
+    return _storable(size_bytes)
 
 
-def _number(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+def number_or_none(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
+    """The value of an option that is a count; 0 for none."""
     if text is None or text == NONE:
         return None if text is None else 0
     digits = text.replace(",", "").replace("_", "")
     if not digits.isdecimal() or not int(digits):
         raise click.BadParameter(f"{text!r} is not a number above 0, nor {NONE}")
-    return int(digits)
+    return _storable(int(digits))
+
+
+def _storable(amount: int) -> int:
+    if amount >= 1 << 63:
+        raise click.BadParameter(f"the value is too large; use {NONE} for no limit")
+    return amount
 
 
 def _time(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
@@ -75,21 +83,21 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--copies",
             metavar="N",
-            callback=_number,
+            callback=number_or_none,
             help=f"The number of copies of the data; {NONE}: the number of the cluster.",
         ),
         click.option(
             "--files",
             "inodes_max",
             metavar="N",
-            callback=_number,
+            callback=number_or_none,
             help=f"The most files and directories that it may have, or {NONE}.",
         ),
         click.option(
             "--quota",
             "bytes_max",
             metavar="SIZE",
-            callback=_bytes,
+            callback=bytes_or_none,
             help=f"The most data that it may have, such as 10GiB, or {NONE}. Only one copy counts.",
         ),
     ):
@@ -173,7 +181,7 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
 @volume.command("quota", short_help="Change the quota of a volume")
 @_source
 @_name
-@click.argument("bytes_max", metavar="SIZE", callback=_bytes)
+@click.argument("bytes_max", metavar="SIZE", callback=bytes_or_none)
 def quota(source: str, name: str, bytes_max: int) -> None:
     """Change the quota of a volume: SIZE, such as 10GiB, or none.
 

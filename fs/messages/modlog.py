@@ -96,7 +96,10 @@ class Reintegrated(Message):
 
 @method(0x0150)
 class BeginLog(Change[LogBegun]):
-    """Begin a client modify log. ``ended``: an earlier log that is not needed any more, or 0."""
+    """Begin a client modify log. ``ended``: an earlier log that is not needed any more, or 0.
+
+    From cluster version 3 on, the count of inode numbers depends on how many ``ended`` has used.
+    """
 
     ended: int
 

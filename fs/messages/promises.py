@@ -17,6 +17,8 @@ because others must not see a part of what it is writing. A new leader makes no 
 promise before every session that may have promises of its predecessor has resumed or ended.
 """
 
+import msgspec
+
 from ..attributes import Attributes
 from .base import Done, Message, Request, method
 from .meta import Node
@@ -28,24 +30,45 @@ class Recall(Request[Done]):
 
     The client answers when neither it nor its kernel uses cached information about them any more,
     and when its changes to them are committed. BUSY: this takes long and continues; ask again.
-    Later replies about these inodes make new promises.
+    Later replies about these inodes make new promises. See also ``quotas.BUDGETS``.
     """
 
     inodes: list[int]
 
 
+class Scope(Message):
+    """What a client must know to change an inode in advance: its volume, and the kinds of owners
+    (``quotas.OwnerKind``) for which it needs budgets there. Valid with the exclusive promise."""
+
+    volume: int
+    quotas: list[int]
+
+
+class Claimed(Node):
+    """The reply to a Claim. Without ``scope``, an inode that is not ``limited`` is in the root
+    volume and under no quota."""
+
+    scope: Scope | None = None
+
+
 @method(0x0171)
-class Claim(Request[Node]):
-    """Request an exclusive promise. Without ``promised`` in the reply, ask again later."""
+class Claim(Request[Claimed]):
+    """Request an exclusive promise. Without ``promised`` in the reply, ask again later.
+
+    ``scoped``: the client observes a ``Scope``. For other clients every inode is ``limited`` that
+    is outside the root volume or under a quota.
+    """
 
     inode: int
+    scoped: bool = False
 
 
 class Nodes(Message):
-    """Many inodes."""
+    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
 
     attributes: list[Attributes]
     promised: bool = False
+    scopes: list[Scope] = msgspec.field(default_factory=list)
 
 
 class Contents(Message):
@@ -70,10 +93,12 @@ class ClaimFree(Request[Nodes]):
     """Request exclusive promises for those of these inodes that no other session uses.
 
     It takes effect at once and recalls nothing. At most CONFIRMED_MAX. If the reply says
-    ``promised``, it has the attributes of the inodes that were promised.
+    ``promised``, it has the attributes of the inodes that were promised. Inodes that a Claim with
+    the same ``scoped`` would call ``limited`` are omitted.
     """
 
     inodes: list[int]
+    scoped: bool = False
 
 
 @method(0x0172)

@@ -25,6 +25,7 @@ from ...fs.limits import CLAIM_PATIENCE_MS
 from ...fs.messages.base import Request
 from ...fs.messages.locks import LockKind
 from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
+from ...fs.messages.quotas import SetQuota
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..state.machine import State
@@ -51,8 +52,10 @@ Answered: TypeAlias = Answer | Awaitable[Answer]
 Answering: TypeAlias = Callable[[], Answered]
 
 
-_OF_VOLUMES = (CreateVolume, SetVolume, MountVolume, RemoveVolume, CreateSnapshot)
-_OF_ALL = (SetVolume, CreateSnapshot)
+_OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
+"""Changes of what the reply to a claim says about a volume."""
+_OF_ALL = (*_OF_SCOPES, CreateSnapshot)
+_OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
 
 
 class _HeldExclusivelyError(Exception):
@@ -102,6 +105,8 @@ class Coherence:
         """The end of a change, a read or a claim; only while somebody waits for it."""
         self._barriers = 0
         """While there are any, nobody gets an exclusive promise."""
+        self._scope_changes = 0
+        """Pending changes of scopes. Each is also a barrier."""
         self._recalled_in = (NO_SESSION, 0)
         """The session and the directory of the last removal of a name that had to wait."""
 
@@ -125,10 +130,18 @@ class Coherence:
 
     # --- changes -----------------------------------------------------------------------------
 
+    @property
+    def changes_quotas(self) -> bool:
+        """Whether a change is pending that may set a quota or remove a volume."""
+        return self._scope_changes > 0
+
     def begin(self, session: int, change: Change[Any]) -> PendingChange:
         """Mark a change as pending, until ``end``. It may be proposed once it ``is_free``."""
         inodes = self._write_set(change)
         self._promises.changing.add(session, inodes)
+        if isinstance(change, _OF_SCOPES):
+            self._scope_changes += 1
+            self._barriers += 1
         return PendingChange(session, change, inodes)
 
     def can_judge(self, session: int, change: Change[Any]) -> bool:
@@ -194,6 +207,9 @@ class Coherence:
         """The outcome of the change is known."""
         self._promises.changing.remove(pending.session, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
+        if isinstance(pending.change, _OF_SCOPES):
+            self._scope_changes -= 1
+            self._barriers -= 1
         self._one_finished()
 
     def detach(self, pending: PendingChange) -> None:
@@ -249,8 +265,8 @@ class Coherence:
         return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
 
     def _write_set(self, change: Change[Any]) -> Inodes:
-        """With a new quota, or for a snapshot, all exclusive inodes as well: their holders make
-        changes on their own, which must know the quota, and be in the snapshot."""
+        """For a new quota, the removal of a volume or a snapshot, all exclusive inodes as well:
+        their holders make changes in advance, which must be applied first."""
         found = write_set(self._state, change)
         if isinstance(change, RemoveSnapshot):
             return (*found, *self._promises.held_among(snapshot_inodes(self._state, change)))
@@ -378,17 +394,17 @@ class Coherence:
             self._one_finished()
         return False
 
-    def claim_free(self, session: int, inodes: Sequence[int]) -> list[int]:
-        """Promise exclusively those of the inodes that no other session uses and no quota limits;
-        which these are."""
+    def claim_free(self, session: int, inodes: Sequence[int], *, scoped: bool = False) -> list[int]:
+        """Promise exclusively those of the inodes that no other session uses and that the session
+        can change in advance; which these are. ``scoped``: see ``Claim``."""
         if self._barriers or not self._recalls.make_room(len(inodes)):
             return []
-        found = [inode for inode in inodes if self._is_free_to_claim(session, inode)]
+        found = [inode for inode in inodes if self._is_free_to_claim(session, inode, scoped)]
         for inode in found:
             self._promises.claim(session, inode)
         return found
 
-    def _is_free_to_claim(self, session: int, inode: int) -> bool:
+    def _is_free_to_claim(self, session: int, inode: int, scoped: bool) -> bool:
         promises = self._promises
         return self._state.tables.inodes.get(inode) is not None and not (
             self._may_be_held_by_missing(session, inode)
@@ -396,7 +412,7 @@ class Coherence:
             or promises.changing.by_others(session, inode)
             or promises.claiming.by_others(session, inode)
             or self._reading.by_others(session, inode)
-            or self._state.is_limited(inode)
+            or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
         )
 

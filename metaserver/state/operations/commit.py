@@ -33,7 +33,8 @@ def commit(tables: Tables, request: Commit, payload: Buffer) -> Perform:
 def _commit_inline(
     tables: Tables, inode: Inode, request: Commit, size: int, content: bytes
 ) -> Perform:
-    tables.volumes.check_room(inode.volume, stored_bytes=len(content) - inode.stored_bytes)
+    growth = len(content) - inode.stored_bytes
+    tables.quotas.check(inode.volume, inode.uid, inode.gid, stored_bytes=growth)
 
     def perform(context: Context) -> Message:
         inode.size = size

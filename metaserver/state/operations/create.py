@@ -10,7 +10,7 @@ from ..tables.catalog import Tables
 from ..tables.dentries import printable
 from ..tables.inode import Inode
 from .checks import already_exists, check_device, check_mode, check_name, check_owner
-from .new_inode import add_entry, make_inode
+from .new_inode import add_entry, check_quotas, make_inode
 from .registry import Perform, operation
 
 _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
@@ -32,7 +32,7 @@ def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
     if dentry is not None:
         found = _what_is_there(tables, request, directory, dentry.inode)
         return lambda context: Entry(found.attributes(), directory.attributes())
-    tables.volumes.check_room(directory.volume, inodes=1)
+    check_quotas(tables, directory, request.uid, request.gid)
 
     def perform(context: Context) -> Message:
         inode = make_inode(

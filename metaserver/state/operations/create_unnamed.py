@@ -7,7 +7,7 @@ from ....fs.messages.meta import CreateUnnamed, Node
 from ..effects import Context
 from ..tables.catalog import Tables
 from .checks import check_mode, check_owner
-from .new_inode import make_inode
+from .new_inode import check_quotas, make_inode
 from .registry import Perform, operation
 
 
@@ -21,7 +21,7 @@ def create_unnamed(tables: Tables, request: CreateUnnamed, payload: Buffer) -> P
     directory = tables.inodes.require(request.parent)
     if directory.kind is not Kind.FILE:
         directory = tables.inodes.living_directory(request.parent)
-    tables.volumes.check_room(directory.volume, inodes=1)
+    check_quotas(tables, directory, uid, gid)
 
     def perform(context: Context) -> Message:
         inode = make_inode(tables, directory, Kind.FILE, mode, uid, gid, context, umask)

@@ -27,8 +27,16 @@ def check_new_entry(
     directory = tables.inodes.living_directory(parent)
     if tables.names.find(directory, name) is not None:
         raise already_exists(directory, name)
-    tables.volumes.check_room(directory.volume, inodes=1, stored_bytes=stored_bytes)
+    check_quotas(tables, directory, uid, gid, stored_bytes)
     return directory
+
+
+def check_quotas(
+    tables: Tables, directory: Inode, uid: int, gid: int, stored_bytes: int = 0
+) -> None:
+    """OVER_QUOTA when a quota does not allow the inode that ``make_inode`` would create."""
+    gid = directory.gid if directory.mode & acl.SET_GROUP_ID else gid
+    tables.quotas.check(directory.volume, uid, gid, inodes=1, stored_bytes=stored_bytes)
 
 
 def make_inode(

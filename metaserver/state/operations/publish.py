@@ -4,14 +4,15 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Node, Publish
-from ....fs.replicated_limits import CHUNK_BYTES, INLINE_MAX_BYTES
+from ....fs.messages.quotas import Used
+from ....fs.replicated_limits import INLINE_MAX_BYTES
 from ..effects import ChunksDropped, Context
 from ..tables.catalog import Tables
-from ..tables.chunks import INDEX_END
 from ..tables.inode import Inode
+from ..tables.quotas import Credit
 from .checks import check_same_volume, check_size, check_time
 from .registry import Perform, operation
-from .resize import resize
+from .resize import resize, stored_bytes_at
 
 
 @operation(Publish)
@@ -28,8 +29,7 @@ def publish(tables: Tables, request: Publish, payload: Buffer) -> Perform:
     source = _source(tables, request, inode)
     if len(payload) > (0 if source else min(request.size, INLINE_MAX_BYTES)):
         raise TideError(Code.INVALID, f"{len(payload)} bytes beside a Publish cannot be the file's")
-    growth = len(payload) if source is None else _growth(tables, source, request.size)
-    tables.volumes.check_room(inode.volume, stored_bytes=growth - inode.stored_bytes)
+    _check_quotas(tables, inode, source, request.size, len(payload))
 
     def perform(context: Context) -> Message:
         _empty(tables, inode, context)
@@ -58,12 +58,16 @@ def _source(tables: Tables, request: Publish, target: Inode) -> Inode | None:
     return source
 
 
-def _growth(tables: Tables, source: Inode, size: int) -> int:
-    """How many more bytes ``source`` stores at another size. May be negative."""
-    if not source.chunks:
-        return min(0, size - source.stored_bytes)
-    behind = range(-(-size // CHUNK_BYTES), INDEX_END)
-    return tables.chunks.stored_bytes_after(source, size, dropped=behind) - source.stored_bytes
+def _check_quotas(
+    tables: Tables, target: Inode, source: Inode | None, size: int, payload_bytes: int
+) -> None:
+    """The bytes of ``source`` count for its own user and group until they move."""
+    after, credit = payload_bytes, None
+    if source is not None:
+        after = stored_bytes_at(tables, source, size)
+        credit = Credit(source.uid, source.gid, Used(source.stored_bytes))
+    growth = after - target.stored_bytes
+    tables.quotas.check(target.volume, target.uid, target.gid, stored_bytes=growth, credit=credit)
 
 
 def _empty(tables: Tables, inode: Inode, context: Context) -> None:

@@ -25,7 +25,7 @@ from ....fs.messages.modlog import (
     Reintegrate,
     Reintegrated,
 )
-from ....fs.replicated_limits import LOG_INODES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
@@ -40,12 +40,13 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
 
     def perform(context: Context) -> Message:
         ended = tables.modlogs.get(request.ended)
+        count = tables.modlogs.count_after(request.ended)
         tables.modlogs.drop(request.ended)
-        log = tables.modlogs.begin(context.log_index, session, context.cluster_ns)
+        log = tables.modlogs.begin(context.log_index, session, context.cluster_ns, count)
         if ended is not None and ended.session == session:
             log.overwritten = ended.overwritten
             tables.modlogs.put(log)
-        return LogBegun(log.number, log.next_inode, LOG_INODES)
+        return LogBegun(log.number, log.next_inode, count)
 
     return perform
 
@@ -71,7 +72,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     todo = [(made, made.request) for made in request.changes]
 
     def perform(context: Context) -> Message:
-        reply = _carry_out(tables, log, todo, memoryview(payload), context)
+        with tables.quotas.drawing_on(log.session):
+            reply = _carry_out(tables, log, todo, memoryview(payload), context)
         log.batch, log.used_ns = request.batch, context.cluster_ns
         log.overwritten = request.overwritten
         answer = cacheable(reply, tables.totals.version)

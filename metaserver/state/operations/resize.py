@@ -5,6 +5,7 @@ from collections.abc import Collection
 from ....fs.replicated_limits import CHUNK_BYTES
 from ..effects import ChunksDropped, Context, GrownOverCut
 from ..tables.catalog import Tables
+from ..tables.chunks import INDEX_END
 from ..tables.inode import Inode
 
 
@@ -15,11 +16,20 @@ def check_growth(
     added: Collection[int] = (),
     dropped: range = range(0),
 ) -> None:
-    """OVER_QUOTA when the volume has no room for a file with chunks at this size. ``added`` and
+    """OVER_QUOTA when a quota does not allow a file with chunks at this size. ``added`` and
     ``dropped`` are the indexes of chunks that it will have more and less."""
     if inode.chunks or added:
         after = tables.chunks.stored_bytes_after(inode, size, added, dropped)
-        tables.volumes.check_room(inode.volume, stored_bytes=after - inode.stored_bytes)
+        growth = after - inode.stored_bytes
+        tables.quotas.check(inode.volume, inode.uid, inode.gid, stored_bytes=growth)
+
+
+def stored_bytes_at(tables: Tables, inode: Inode, size: int) -> int:
+    """How many bytes a file stores after ``resize``."""
+    if not inode.chunks:
+        return min(size, inode.stored_bytes)
+    behind = range(-(-size // CHUNK_BYTES), INDEX_END)
+    return tables.chunks.stored_bytes_after(inode, size, dropped=behind)
 
 
 def resize(

@@ -9,13 +9,15 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Node, SetAttributes
+from ....fs.messages.quotas import Used
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
+from ..tables.quotas import Credit
 from .checks import check_mode, check_owner, check_size, check_time
 from .permissions import kill_privileges, set_mode
 from .registry import Perform, operation
-from .resize import check_growth, resize
+from .resize import resize, stored_bytes_at
 
 
 @operation(SetAttributes)
@@ -26,8 +28,7 @@ def set_attributes(tables: Tables, request: SetAttributes, payload: Buffer) -> P
         inode = tables.inodes.require(request.inode)
     else:
         inode = tables.inodes.file(request.inode)
-        if request.size > inode.size:
-            check_growth(tables, inode, request.size)
+    _check_quotas(tables, inode, request)
 
     def perform(context: Context) -> Message:
         if request.size is not None:
@@ -54,6 +55,18 @@ def _check(request: SetAttributes) -> None:
         request.mtime_now and request.mtime_ns is not None
     ):
         raise TideError(Code.INVALID, "a time is given, or it is now; not both")
+
+
+def _check_quotas(tables: Tables, inode: Inode, request: SetAttributes) -> None:
+    """A new user or group is charged with the whole inode, the others with its growth."""
+    uid = inode.uid if request.uid is None else request.uid
+    gid = inode.gid if request.gid is None else request.gid
+    size = inode.size if request.size is None else request.size
+    if size <= inode.size and (uid, gid) == (inode.uid, inode.gid):
+        return
+    after = inode.stored_bytes if size == inode.size else stored_bytes_at(tables, inode, size)
+    credit = Credit(inode.uid, inode.gid, Used(inode.stored_bytes, 1))
+    tables.quotas.check(inode.volume, uid, gid, inodes=1, stored_bytes=after, credit=credit)
 
 
 def _set_mode_and_owner(tables: Tables, inode: Inode, request: SetAttributes) -> None:

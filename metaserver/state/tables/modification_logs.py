@@ -14,11 +14,11 @@ import msgspec
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.messages.modlog import Reintegrated
-from ....fs.replicated_limits import LOG_INODES, MODLOG_KEPT_MS
+from ....fs.replicated_limits import LOG_INODES, LOG_INODES_GROWTH, LOG_INODES_MIN, MODLOG_KEPT_MS
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import LOGS_KEPT_WITH_SESSION
+from ..versions import BACK_REFERENCES, LOGS_KEPT_WITH_SESSION
 from .sessions import Sessions
 
 _NS_PER_MS = 10**6
@@ -38,6 +38,13 @@ class ModificationLog(msgspec.Struct):
     """Files whose content the client may have changed without a report."""
     machine: int = 0
     """That of its session, if its access is limited: its changes are checked (`rights.py`)."""
+    count: int = LOG_INODES
+    """The size of its range of inode numbers."""
+
+    @property
+    def first_inode(self) -> int:
+        """The start of its range of inode numbers."""
+        return self.end_inode - self.count
 
     def take(self, inode: int) -> None:
         """Use one of its inode numbers. They only rise, so none is used twice."""
@@ -93,11 +100,23 @@ class ModificationLogs:
             raise TideError(Code.INVALID, f"there is no modification log {number}")
         return found
 
-    def begin(self, number: int, session: int, time_ns: int) -> ModificationLog:
-        """Begin a log, with its own range of inode numbers."""
+    def count_after(self, ended: int) -> int:
+        """How many inode numbers the log gets that replaces ``ended`` (0: none).
+
+        The client of a forgotten log moves its unsent inodes to the same offsets in the new range.
+        The size of the old range is not known, so the new one has the largest size.
+        """
+        found = self.get(ended)
+        if self._totals.version < BACK_REFERENCES or (ended and found is None):
+            return LOG_INODES
+        used = 0 if found is None else found.next_inode - found.first_inode
+        return min(max(LOG_INODES_GROWTH * used, LOG_INODES_MIN), LOG_INODES)
+
+    def begin(self, number: int, session: int, time_ns: int, count: int) -> ModificationLog:
+        """Begin a log, with its own range of ``count`` inode numbers."""
         first = self._totals.next_inode
-        self._totals.next_inode += LOG_INODES
-        log = ModificationLog(number, session, first, first + LOG_INODES, time_ns)
+        self._totals.next_inode += count
+        log = ModificationLog(number, session, first, first + count, time_ns, count=count)
         log.machine = self._sessions.machine(session)
         self.put(log)
         return log
@@ -106,8 +125,8 @@ class ModificationLogs:
         """Write a log."""
         summaries = self._summaries
         fields = msgspec.structs.astuple(log)[1:]
-        if not log.machine:  # as in the cluster versions that have no such field
-            fields = fields[:-1]
+        if log.count == LOG_INODES:  # as in the cluster versions that have no such fields
+            fields = fields[: -1 if log.machine else -2]
         self._kv.put(keys.numbered(keys.MODLOG, log.number), pack(fields))
         at = bisect_left(summaries, log.number, key=_number_of)
         summaries[at : at + self._is_at(at, log.number)] = [_summary_of(log)]

@@ -1,35 +1,14 @@
 """The usage of each user and each group in each volume. It is exact, and excludes the trash."""
 
 from collections.abc import Iterator
-from enum import IntEnum
-from typing import NamedTuple
 
+from ....fs.messages.quotas import Owner, OwnerKind, Used
 from .. import keys
 from ..kv import KeyValue
 from .counters import Counters
 from .inode import Inode
 
-
-class OwnerKind(IntEnum):
-    """What an id names. The numbers are stored."""
-
-    USER = 0
-    GROUP = 1
-
-
-class Owner(NamedTuple):
-    """A user or a group in a volume."""
-
-    volume: int
-    kind: int
-    id: int
-
-
-class Used(NamedTuple):
-    """What counts against a quota."""
-
-    stored_bytes: int = 0
-    inodes: int = 0
+__all__ = ["Owner", "OwnerKind", "OwnerUsage", "Used", "key_of", "owner_in", "owners_of"]
 
 
 def owners_of(inode: Inode) -> tuple[Owner, Owner]:
@@ -54,11 +33,16 @@ class OwnerUsage:
         for owner in owners_of(inode):
             self.counters.add(key_of(owner), (inode.stored_bytes, 1), sign)
 
-    def owners(self, volume: int | None = None) -> Iterator[Owner]:
+    def owners(self, volume: int | None = None, after: Owner | None = None) -> Iterator[Owner]:
         """All owners that use something, in one volume or in all."""
         prefix = keys.OWNER_USAGE if volume is None else keys.numbered(keys.OWNER_USAGE, volume)
-        for key, _ in self._kv.scan(prefix):
-            yield Owner(keys.first_number(key), key[16], keys.last_number(key))
+        for key, _ in self._kv.scan(prefix, b"" if after is None else key_of(after)):
+            yield owner_in(key)
+
+
+def owner_in(key: bytes) -> Owner:
+    """The owner in the key of its usage or of its quota."""
+    return Owner(keys.first_number(key), key[16], keys.last_number(key))
 
 
 def key_of(owner: Owner) -> bytes:

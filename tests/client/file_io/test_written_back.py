@@ -13,7 +13,7 @@ from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CLAIM_AGAIN_MS, INLINE_MAX_BYTES, KIB, LOG_INODES, WRITE_BACK_MS
+from tidefs.fs.limits import CLAIM_AGAIN_MS, INLINE_MAX_BYTES, KIB, WRITE_BACK_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.depth import deep
@@ -578,7 +578,7 @@ async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
 async def test_numbers_are_renewed(autojump_clock, cluster, on_alone, monkeypatch):
     async with on_alone() as mount:
         beforehand = mount.vfs.beforehand
-        beforehand._next_inode = beforehand._numbers.first + LOG_INODES - 2
+        beforehand._next_inode = beforehand._numbers.first + beforehand._numbers.count - 2
         inodes = []
         for number in range(6):
             name = b"%d" % number

@@ -4,7 +4,7 @@ import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import LOG_INODES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from tidefs.fs.limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from tidefs.fs.messages.meta import (
     Commit,
     Create,
@@ -77,7 +77,7 @@ def test_batches_follow_each_other(cluster, log):
 
 
 def test_a_number_is_given_once_and_by_who_has_it(cluster, log):
-    numbers = [log.first + 5, log.first + 5, log.first, log.first - 1, log.first + LOG_INODES]
+    numbers = [log.first + 5, log.first + 5, log.first, log.first - 1, log.first + log.count]
     steps = [made(create(b"%d" % at), inode=inode) for at, inode in enumerate(numbers)]
     reply = cluster.do(Reintegrate(log.log, 1, steps))
     refused = [(one.at, one.code) for one in reply.refused]
@@ -158,14 +158,14 @@ def test_whose_number_an_inode_is_stays_known(cluster):
         assert not state.is_preallocated(begun[1].first + 5)
         assert state.is_preallocated(begun[1].first + 6)
         assert state.is_preallocated(begun[2].first)
-        assert state.is_preallocated(begun[2].first + 2 * LOG_INODES - 1)
-        assert not state.is_preallocated(begun[2].first + 2 * LOG_INODES)
+        assert state.is_preallocated(begun[2].first + 2 * begun[2].count - 1)
+        assert not state.is_preallocated(begun[2].first + 2 * begun[2].count)
         assert state.sessions_with_logs() == {session}
 
 
 def test_the_next_log_takes_the_place_of_one_that_is_used_up(cluster, log):
     following = cluster.do(BeginLog(log.log))
-    assert following.first == log.first + LOG_INODES
+    assert following.first == log.first + log.count
     assert [one.number for one in cluster.state.tables.modlogs.all()] == [following.log]
 
 

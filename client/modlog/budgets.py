@@ -1,0 +1,128 @@
+"""The budgets of this mount: how much usage it may add in advance under quotas. Pure.
+
+The metaservers reduce a budget by the growth of the usage when they apply a batch. This side
+subtracts each increase when the change is made, and adds nothing for a decrease. So it never counts
+on more than is reserved. See `fs/messages/quotas.py`.
+"""
+
+from collections.abc import Mapping
+
+from ...fs.attributes import Attributes
+from ...fs.messages.promises import Scope
+from ...fs.messages.quotas import Owner, ReserveBudgets, Used, charged_owners
+from ...fs.ports.clock import Clock
+from ...fs.replicated_limits import BUDGETS_MAX
+
+Charges = dict[Owner, Used]
+"""The increase for each owner whose usage a change affects. A decrease is an increase of 0: it also
+needs a budget, so that the leader knows whom to ask before it refuses another writer."""
+
+ASK_AGAIN_NS = 10**9
+"""The pause after a request that has not helped."""
+IDLE_MS = 10_000
+"""Budgets that were not used for so long are given back."""
+
+
+def charges_of(scope: Scope, before: Attributes | None, after: Attributes | None) -> Charges:
+    """The charges for a change of one inode. None: it does not exist."""
+    net: dict[Owner, Used] = {}
+    for attributes, sign in ((before, -1), (after, 1)):
+        if attributes is not None:
+            for owner in charged_owners(scope.volume, attributes.uid, attributes.gid):
+                if owner.kind in scope.quotas:
+                    stored_bytes, inodes = net.get(owner, (0, 0))
+                    net[owner] = Used(stored_bytes + sign * attributes.stored_bytes, inodes + sign)
+    return {
+        owner: Used(max(0, amount.stored_bytes), max(0, amount.inodes))
+        for owner, amount in net.items()
+        if any(amount)
+    }
+
+
+class _Budget:
+    """The budget for one owner."""
+
+    __slots__ = ("granted", "granted_ns", "left")
+
+    def __init__(self, granted: Used, spent: Used, now_ns: int) -> None:
+        self.granted = granted
+        self.granted_ns = now_ns
+        self.left = Used(*(max(0, left) for left in granted.minus(spent)))
+
+
+class Budgets:
+    """All budgets of the present session. One request for more is in flight at a time."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._held: dict[Owner, _Budget] = {}
+        self._wanted: dict[Owner, None] = {}
+        self._asked: dict[Owner, Used] = {}
+        """The owners of the request in flight, and what was left of their budgets at its start."""
+        self._paused: dict[Owner, int] = {}
+        """The owners whose budgets were not granted, and when they may be requested again."""
+
+    @property
+    def is_any(self) -> bool:
+        """Whether this mount has a budget."""
+        return bool(self._held)
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether a request for more is due."""
+        return bool(self._wanted)
+
+    def cover(self, charges: Mapping[Owner, Used]) -> bool:
+        """Whether the budgets suffice. Those that do not are wanted."""
+        covered = True
+        for owner, amount in charges.items():
+            budget = self._held.get(owner)
+            if budget is None or min(budget.left.minus(amount)) < 0:
+                covered = False
+                if budget is None or self._clock.monotonic_ns() >= budget.granted_ns + ASK_AGAIN_NS:
+                    self._want(owner)
+        return covered
+
+    def spend(self, charges: Mapping[Owner, Used]) -> None:
+        """A change was made that the budgets cover. A budget is renewed when half of it is used."""
+        for owner, amount in charges.items():
+            budget = self._held[owner]
+            budget.left = budget.left.minus(amount)
+            if any(2 * left < all_ for left, all_ in zip(budget.left, budget.granted, strict=True)):
+                self._want(owner)
+
+    def _want(self, owner: Owner) -> None:
+        is_due = self._clock.monotonic_ns() >= self._paused.get(owner, 0)
+        if is_due and owner not in self._asked and len(self._wanted) < BUDGETS_MAX:
+            self._wanted[owner] = None
+
+    def request(self, *, anew: bool = False) -> ReserveBudgets:
+        """The request for the wanted budgets; ``anew``: in place of all others. All changes that
+        were made until now must reach the servers before it."""
+        owners = list(self._wanted)
+        if anew or len({*self._held, *owners}) > BUDGETS_MAX:
+            self._held.clear()
+        self._wanted.clear()
+        self._asked = {
+            owner: self._held[owner].left if owner in self._held else Used() for owner in owners
+        }
+        return ReserveBudgets(owners, anew=not self._held)
+
+    def answered(self, granted: Mapping[Owner, Used]) -> None:
+        """The outcome of the request; empty if it has failed. The amounts may not reflect the
+        changes that were made since the request."""
+        now_ns = self._clock.monotonic_ns()
+        self._paused = {owner: end_ns for owner, end_ns in self._paused.items() if end_ns > now_ns}
+        for owner, before in self._asked.items():
+            if owner in granted:
+                spent = before.minus(self._held[owner].left) if owner in self._held else Used()
+                self._held[owner] = _Budget(granted[owner], spent, now_ns)
+            else:
+                self._paused[owner] = now_ns + ASK_AGAIN_NS
+        self._asked = {}
+
+    def void(self) -> None:
+        """All budgets end, also those that the request in flight will be granted."""
+        self._held.clear()
+        self._wanted.clear()
+        self._asked = {}

@@ -1,0 +1,101 @@
+"""The operations of ``tidefs quota``. Names of users and groups are those of this machine."""
+
+import grp
+import pwd
+from typing import Any
+
+import msgspec
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
+from ..exits import Exit, Failure
+from .session import Session
+from .volumes import named
+
+ID_END = (1 << 32) - 1
+
+
+class QuotaReport(msgspec.Struct):
+    """One user or group, as ``list --json`` prints it.
+
+    ``kind`` is "user" or "group". ``name`` is empty when this machine has none for the id. A limit
+    of 0 is none.
+    """
+
+    kind: str
+    id: int
+    name: str
+    stored_bytes: int
+    bytes_max: int
+    inodes: int
+    inodes_max: int
+
+    def as_builtins(self) -> Any:
+        """For JSON."""
+        return msgspec.to_builtins(self)
+
+
+def id_of(kind: OwnerKind, text: str) -> int:
+    """The id for a name or a number. As for chown(1), a name has precedence."""
+    try:
+        return pwd.getpwnam(text).pw_uid if kind is OwnerKind.USER else grp.getgrnam(text).gr_gid
+    except (KeyError, ValueError):
+        if text.isdecimal() and len(text) <= len(str(ID_END)) and int(text) < ID_END:
+            return int(text)
+    raise Failure(
+        Exit.USAGE,
+        f"this machine has no {kind.name.lower()} {text!r}: give a name that it knows,"
+        f" or a numeric id below {ID_END}",
+    )
+
+
+async def change(
+    session: Session,
+    volume: str,
+    owner: tuple[OwnerKind, int],
+    bytes_max: int | None,
+    inodes_max: int | None,
+) -> QuotaReport:
+    """Set the limits of a user or a group. None keeps a limit, 0 removes it."""
+    root = (await named(session, volume)).root
+    try:
+        return _report(await session.ask(SetQuota(root, *owner, bytes_max, inodes_max)))
+    except TideError as error:
+        if error.code is not Code.TIMED_OUT:
+            raise
+        raise Failure(
+            Exit.UNREACHABLE,
+            f"{error.detail}. A mount that does not answer delays a new quota until its session"
+            " expires: check with `tidefs quota list`, and try again",
+        ) from None
+
+
+async def reports(session: Session, volume: str) -> list[QuotaReport]:
+    """The users, then the groups, that have files or a quota in a volume."""
+    root = (await named(session, volume)).root
+    page = await session.ask(ListQuotas(root))
+    found = list(page.quotas)
+    while page.more:
+        page = await session.ask(ListQuotas(root, (found[-1].kind, found[-1].id)))
+        found += page.quotas
+    return [_report(quota) for quota in found]
+
+
+def _report(quota: Quota) -> QuotaReport:
+    kind = OwnerKind(quota.kind)
+    return QuotaReport(
+        kind=kind.name.lower(),
+        id=quota.id,
+        name=_name_of(kind, quota.id),
+        stored_bytes=quota.stored_bytes,
+        bytes_max=quota.bytes_max,
+        inodes=quota.inodes,
+        inodes_max=quota.inodes_max,
+    )
+
+
+def _name_of(kind: OwnerKind, id_: int) -> str:
+    try:
+        return pwd.getpwuid(id_).pw_name if kind is OwnerKind.USER else grp.getgrgid(id_).gr_name
+    except KeyError:
+        return ""

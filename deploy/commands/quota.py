@@ -1,0 +1,113 @@
+"""``tidefs quota``: limits for users and groups in a volume."""
+
+import json
+
+import click
+
+from ...fs.messages.quotas import OwnerKind
+from ...fs.process.quantities import format_size
+from ..admin import quotas
+from ..admin.quotas import QuotaReport
+from ..admin.session import in_session
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import table
+from ..exits import Exit, Failure
+from .volume import NONE, bytes_or_none, number_or_none
+
+HEADING = ["KIND", "NAME", "ID", "USED", "QUOTA", "FILES", "OF"]
+
+_source = click.argument("source", metavar="SOURCE")
+_volume = click.argument("volume", metavar="VOLUME")
+
+
+@click.group(
+    "quota",
+    help="Limit the bytes and files of users and groups in a volume.\n\nVOLUME is a name from"
+    " `tidefs volume list`; root is the volume with the root of the file system. `tidefs volume"
+    f" quota` limits a whole volume.\n\nSOURCE is {HELP}. The cluster must be running.",
+)
+def quota() -> None:
+    """The subcommands are below."""
+
+
+@quota.command("set", short_help="Set a quota: tidefs quota set DIR home --user ann --bytes 10GiB")
+@_source
+@_volume
+@click.option("--user", metavar="USER", help="The name or the numeric id of a user.")
+@click.option("--group", metavar="GROUP", help="The name or the numeric id of a group.")
+@click.option(
+    "--bytes",
+    "bytes_max",
+    metavar="SIZE",
+    callback=bytes_or_none,
+    help=f"The most data that its files may have, such as 10GiB, or {NONE}. One replica counts.",
+)
+@click.option(
+    "--files",
+    "inodes_max",
+    metavar="N",
+    callback=number_or_none,
+    help=f"The most files and directories that it may own, or {NONE}.",
+)
+def set_(
+    source: str,
+    volume: str,
+    user: str | None,
+    group: str | None,
+    bytes_max: int | None,
+    inodes_max: int | None,
+) -> None:
+    """Set or remove the limits of a user or a group. A limit that is not given stays.
+
+    A limit below the current usage deletes nothing, but the usage cannot grow.
+    """
+    if (user is None) == (group is None):
+        raise Failure(Exit.USAGE, "give either --user or --group")
+    if bytes_max is None and inodes_max is None:
+        raise Failure(Exit.USAGE, "nothing to change: give --bytes or --files")
+    kind = OwnerKind.GROUP if user is None else OwnerKind.USER
+    owner = kind, quotas.id_of(kind, user or group or "")
+    changed = in_session(
+        Target(source), lambda session: quotas.change(session, volume, owner, bytes_max, inodes_max)
+    )
+    click.echo(_sentence(changed, volume))
+
+
+@quota.command("list", short_help="List the usage and the quotas of users and groups in a volume")
+@_source
+@_volume
+@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+def list_(source: str, volume: str, as_json: bool) -> None:
+    """List the users and groups that have files or a quota in a volume."""
+    found = in_session(Target(source), lambda session: quotas.reports(session, volume))
+    if as_json:
+        listed = {"volume": volume, "quotas": [one.as_builtins() for one in found]}
+        click.echo(json.dumps(listed, indent=2))
+    else:
+        click.echo("\n".join(table([HEADING, *map(_row, found)])))
+
+
+def _sentence(one: QuotaReport, volume: str) -> str:
+    who = f"{one.kind} {one.name or one.id} in volume {volume}"
+    limits = [f"{format_size(one.stored_bytes)} of {format_size(one.bytes_max)}"]
+    limits = limits if one.bytes_max else []
+    if one.inodes_max:
+        limits.append(f"{one.inodes:,} of {one.inodes_max:,} files")
+    if not limits:
+        return f"{who} has no quota"
+    is_over = 0 < one.bytes_max < one.stored_bytes or 0 < one.inodes_max < one.inodes
+    warning = ": the usage exceeds the quota, and cannot grow" if is_over else ""
+    return f"{who} uses {' and '.join(limits)}{warning}"
+
+
+def _row(one: QuotaReport) -> list[str]:
+    return [
+        one.kind,
+        one.name or "-",
+        str(one.id),
+        format_size(one.stored_bytes),
+        format_size(one.bytes_max) if one.bytes_max else "-",
+        f"{one.inodes:,}",
+        f"{one.inodes_max:,}" if one.inodes_max else "-",
+    ]

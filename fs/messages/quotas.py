@@ -1,0 +1,122 @@
+"""Quotas of users and groups, and the budgets that allow write-back under any quota.
+
+A *budget* is a part of a quota that is reserved for one session. A client makes a change in advance
+(`modlog.py`) only if its budgets cover the change, so the metaservers never refuse the change for a
+quota. Budgets are in the replicated state, and end with their session. The leader takes them back
+when another change needs the space (``BUDGETS``).
+
+All of this needs cluster version 3: NOT_SUPPORTED before the migration is complete.
+"""
+
+from enum import IntEnum
+from typing import NamedTuple
+
+from .base import Message, Request, method
+from .meta import Change
+
+BUDGETS = 0
+"""In a ``Recall``, in place of an inode: the client stops using all its budgets, including those of
+a request in flight, and sends its modification log before it answers."""
+
+
+class OwnerKind(IntEnum):
+    """What an id names. The numbers are stored."""
+
+    USER = 0
+    GROUP = 1
+    VOLUME = 2
+    """The whole volume. Its id is 0."""
+
+
+class Owner(NamedTuple):
+    """What can have a quota: a user or a group in a volume, or the volume itself."""
+
+    volume: int
+    kind: int
+    id: int
+
+
+class Used(NamedTuple):
+    """What counts against a quota."""
+
+    stored_bytes: int = 0
+    inodes: int = 0
+
+    def plus(self, other: "Used") -> "Used":
+        """The sum."""
+        return Used(self.stored_bytes + other.stored_bytes, self.inodes + other.inodes)
+
+    def minus(self, other: "Used") -> "Used":
+        """The difference."""
+        return Used(self.stored_bytes - other.stored_bytes, self.inodes - other.inodes)
+
+
+def charged_owners(volume: int, uid: int, gid: int) -> tuple[Owner, Owner, Owner]:
+    """All owners that an inode counts for."""
+    return (
+        Owner(volume, OwnerKind.VOLUME, 0),
+        Owner(volume, OwnerKind.USER, uid),
+        Owner(volume, OwnerKind.GROUP, gid),
+    )
+
+
+class Quota(Message):
+    """The usage and the limits of a user or a group. A limit of 0 is none."""
+
+    kind: int
+    id: int
+    stored_bytes: int
+    bytes_max: int
+    inodes: int
+    inodes_max: int
+
+
+class Quotas(Message):
+    """A page of ``ListQuotas``. ``more``: another page follows."""
+
+    quotas: list[Quota]
+    more: bool
+
+
+class Budgets(Message):
+    """The budgets of the session for the requested owners. An owner is omitted while the leader
+    withholds its budgets for another change."""
+
+    granted: list[tuple[Owner, Used]]
+
+
+@method(0x0168)
+class SetQuota(Change[Quota]):
+    """Set the limits of a user or a group in a volume. None keeps a limit, 0 removes it.
+
+    A limit below the usage deletes nothing, but the usage cannot grow.
+    """
+
+    volume: int
+    kind: int
+    id: int
+    bytes_max: int | None
+    inodes_max: int | None
+
+
+@method(0x0169)
+class ListQuotas(Request[Quotas]):
+    """The users, then the groups, that have files or a quota in a volume, by id.
+
+    ``after``: the kind and the id with which the previous page ended.
+    """
+
+    volume: int
+    after: tuple[int, int] | None = None
+
+
+@method(0x016A)
+class ReserveBudgets(Change[Budgets]):
+    """Raise the budgets of the session for these owners. Near a limit the budget is 0.
+
+    ``anew``: all budgets of the session are released first. WOULD_BLOCK while the leader takes
+    them back. TOO_LARGE when the session would have more than BUDGETS_MAX.
+    """
+
+    owners: list[Owner]
+    anew: bool

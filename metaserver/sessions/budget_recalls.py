@@ -1,0 +1,138 @@
+"""Takes budgets back from sessions (`fs/messages/quotas.py`).
+
+A change that depends on budgets is answered with BUSY, and its client repeats it. Meanwhile each
+holder gets a Recall, sends its modification log and answers; then an entry releases its budgets. No
+budget is granted for these owners until the change has had time to come again. The change holds
+nothing while it waits, so it cannot delay the batches that it waits for.
+"""
+
+import logging
+import math
+from typing import Any
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import BACKOFF_MAX_MS, BUSY_DELAY_MS
+from ...fs.messages.meta import Change
+from ...fs.messages.modlog import Reintegrate
+from ...fs.messages.promises import Recall
+from ...fs.messages.quotas import BUDGETS, Owner, ReserveBudgets
+from ...fs.rpc.peer import Peer
+from ..replication.driver import Driver
+from ..replication.pause_aware_clock import PauseAwareClock
+from ..state.entries import ReleaseBudgets
+from ..state.machine import State
+from ..state.tables.budgets import Selection
+from ..state.tables.quotas import ReservedError
+from .coherence import Coherence
+from .connections import SessionConnections
+from .leases import Leases
+
+WITHHELD_MS = 2 * BACKOFF_MAX_MS
+"""How long an owner gets no budget after a change has had to wait for its budgets."""
+RETRY_MS = 100
+
+log = logging.getLogger(__name__)
+
+
+class BudgetRecalls:
+    """The recalls of budgets under one leader."""
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        clock: PauseAwareClock,
+        leases: Leases,
+        connections: SessionConnections,
+        coherence: Coherence,
+    ) -> None:
+        self._tables = state.tables
+        self._driver = driver
+        self._clock = clock
+        self._leases = leases
+        self._connections = connections
+        self._coherence = coherence
+        self._recalled: set[int] = set()
+        """The sessions whose budgets are being taken back."""
+        self._withheld_until_ns: dict[Selection, int] = {}
+        self._queue, self._queued = trio.open_memory_channel[int](math.inf)
+
+    async def run(self) -> None:
+        """For ever."""
+        async with trio.open_nursery() as nursery:
+            async for session in self._queued:
+                nursery.start_soon(self._take_from, session)
+
+    def admitted(self, change: Change[Any]) -> Change[Any]:
+        """The change, without the owners whose budgets are withheld if it asks for budgets."""
+        if not isinstance(change, ReserveBudgets):
+            return change
+        return replace(change, owners=[one for one in change.owners if not self._is_withheld(one)])
+
+    def check(self, session: int, change: Change[Any]) -> None:
+        """Raise what keeps a change out of the log for the sake of budgets."""
+        if isinstance(change, ReserveBudgets) and session in self._recalled:
+            raise TideError(Code.WOULD_BLOCK, "the budgets of the session are being taken back")
+        if isinstance(change, Reintegrate):
+            self._check_late_batch(session, change)
+
+    def take_back(self, error: ReservedError) -> TideError:
+        """Start to take back the budgets that have caused an error; the reply in its place."""
+        now_ns, before = self._clock.now_ns(), self._withheld_until_ns.items()
+        self._withheld_until_ns = {owners: end_ns for owners, end_ns in before if end_ns > now_ns}
+        self._withheld_until_ns[error.owners] = now_ns + WITHHELD_MS * 10**6
+        for session in self._tables.quotas.budgets.sessions(error.owners):
+            if session not in self._recalled:
+                self._recalled.add(session)
+                self._queue.send_nowait(session)
+        return TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)
+
+    def _is_withheld(self, owner: Owner) -> bool:
+        until_ns = max(self._withheld_until_ns.get(one, 0) for one in (owner, (owner.volume,)))
+        return self._coherence.changes_quotas or self._clock.now_ns() < until_ns
+
+    def _check_late_batch(self, session: int, batch: Reintegrate) -> None:
+        """The budgets for a batch have ended if its session has expired. Its changes cannot be
+        repeated one by one, so the budgets of others must be out of the way first."""
+        tables = self._tables
+        found = tables.modlogs.get(batch.log)
+        if found is None or found.session == session or batch.batch != found.batch + 1:
+            return
+        requests = (one.request for one in batch.changes)
+        numbers = {getattr(one, "parent", 0) or getattr(one, "inode", 0) for one in requests}
+        for volume in sorted({one.volume for one in map(tables.inodes.get, numbers) if one}):
+            tables.quotas.check_unreserved(volume)
+
+    async def _take_from(self, session: int) -> None:
+        """A session without a connection cannot be asked: it resumes, or it expires."""
+        while self._tables.quotas.budgets.of(session):
+            peer = self._connections.peer_of(session)
+            is_answered = peer is not None and await self._recall(session, peer)
+            if not (is_answered and await self._release(session)):
+                await trio.sleep(RETRY_MS / 1000)
+        self._recalled.discard(session)
+
+    async def _release(self, session: int) -> bool:
+        try:
+            await self._driver.perform(ReleaseBudgets(session))
+        except TideError as error:
+            if error.code is Code.NOT_LEADER:
+                raise
+            log.debug("the budgets of session %d cannot be released yet: %s", session, error)
+            return False
+        return True
+
+    async def _recall(self, session: int, peer: Peer) -> bool:
+        """Whether the session has sent all changes that its budgets cover."""
+        try:
+            await peer.call(Recall([BUDGETS]), timeout_ms=self._leases.lease_ms)
+        except TideError as error:
+            if error.code is not Code.BUSY and not peer.closed:
+                log.warning("session %d is revoked: it keeps its budgets (%s)", session, error)
+                self._leases.revoke(session)
+                peer.close("its session is revoked: it did not give back its budgets")
+            return False
+        return self._connections.peer_of(session) is peer

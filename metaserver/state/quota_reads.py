@@ -1,0 +1,85 @@
+"""What requests read about quotas. Pure."""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.promises import Scope
+from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, charged_owners
+from ...fs.process.quantities import format_size
+from .keys import NUMBER_MAX
+from .tables.catalog import Tables, check_migrated
+from .tables.inode import Inode
+
+LISTED_AT_ONCE = 1_000
+NOTED_MAX = 10
+"""The status names so many owners. One more note has the number of the others."""
+
+
+def require_volume(tables: Tables, volume: int) -> None:
+    """NO_ENTRY unless this number from a client is that of a volume."""
+    if not 0 < volume <= NUMBER_MAX:
+        raise TideError(Code.NO_ENTRY, f"volume {volume}")
+    tables.volumes.require(volume)
+
+
+def quota_of(tables: Tables, owner: Owner) -> Quota:
+    """The usage and the limits of a user or a group."""
+    used, limit = tables.quotas.used(owner), tables.quotas.limit(owner)
+    return Quota(
+        owner.kind, owner.id, used.stored_bytes, limit.stored_bytes, used.inodes, limit.inodes
+    )
+
+
+def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
+    """See the request."""
+    check_migrated(tables)
+    volume = request.volume
+    require_volume(tables, volume)
+    if not all(0 <= number <= NUMBER_MAX for number in request.after or ()):
+        raise TideError(Code.INVALID, f"no page of quotas ends with {request.after}")
+    after = None if request.after is None else Owner(volume, *request.after)
+    using = islice(tables.owners.owners(volume, after), LISTED_AT_ONCE + 1)
+    limited = (one for one in tables.quotas.limits_in(volume) if after is None or one > after)
+    owners = sorted({*using, *limited})
+    page = [quota_of(tables, owner) for owner in owners[:LISTED_AT_ONCE]]
+    return Quotas(page, more=len(owners) > LISTED_AT_ONCE)
+
+
+def scope_of(tables: Tables, inode: int) -> Scope:
+    """The volume of an inode, and the kinds of quotas there."""
+    volume = tables.inodes.require(inode).volume
+    return Scope(volume, tables.quotas.kinds_in(volume))
+
+
+def free_bytes_of_owners(tables: Tables, inode: Inode) -> int | None:
+    """How much the quotas of its user and its group let a file grow; None: they set no limit."""
+    quotas = tables.quotas
+    _, *owners = charged_owners(inode.volume, inode.uid, inode.gid)
+    free = [
+        max(0, bytes_max - quotas.used(owner).stored_bytes)
+        for owner in owners
+        if (bytes_max := quotas.limit(owner).stored_bytes)
+    ]
+    return min(free, default=None)
+
+
+def owner_notes(tables: Tables, nearly: float) -> Iterator[str]:
+    """For the status: the users and groups that have used this fraction of a quota."""
+    quotas = tables.quotas
+    full = []
+    for volume in quotas.volumes():
+        for owner, limit in sorted(quotas.limits_in(volume).items()):
+            used = quotas.used(owner)
+            if 0 < limit.stored_bytes * nearly <= used.stored_bytes:
+                amounts = f"{format_size(used.stored_bytes)} of {format_size(limit.stored_bytes)}"
+                full.append((owner, amounts))
+            elif 0 < limit.inodes * nearly <= used.inodes:
+                full.append((owner, f"{used.inodes:,} of {limit.inodes:,} files"))
+    for owner, amounts in full[:NOTED_MAX]:
+        yield (
+            f"the quota of {quotas.name_of(owner)} is nearly used, {amounts}:"
+            " delete something, or raise it with `tidefs quota set`"
+        )
+    if len(full) > NOTED_MAX:
+        yield f"{len(full) - NOTED_MAX:,} more quotas are nearly used: see `tidefs quota list`"

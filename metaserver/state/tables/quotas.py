@@ -1,0 +1,215 @@
+"""Quotas: the limits of users and groups, and the check of every change that adds usage. Pure.
+
+For each owner, the usage and the budgets of all sessions together stay within the limit. A budget
+is granted only from what is free, other changes must fit beside the budgets, and a limit changes
+only while its volume has no budgets.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import cached_property
+from typing import NamedTuple
+
+from ....fs.codec import pack, unpack
+from ....fs.errors import Code, TideError
+from ....fs.messages.quotas import Owner, OwnerKind, Used, charged_owners
+from ....fs.process.quantities import format_size
+from .. import keys
+from ..kv import KeyValue
+from .budgets import Selection, SessionBudgets
+from .owner_usage import OwnerUsage, owner_in
+from .volumes import Volumes
+
+NOTHING = Used()
+
+
+class ReservedError(TideError):
+    """The outcome of a change depends on the budgets for some owners. The reply cache does not keep
+    this error: the leader takes the budgets back, and the client repeats the request."""
+
+    def __init__(self, owners: Selection, detail: str) -> None:
+        super().__init__(Code.OVER_QUOTA, detail)
+        self.owners = owners
+
+
+class Credit(NamedTuple):
+    """Usage that a change takes from a user and a group."""
+
+    uid: int
+    gid: int
+    amount: Used
+
+
+class Quotas:
+    """All quotas. The limits are also in memory, from their first use on."""
+
+    def __init__(self, kv: KeyValue, volumes: Volumes, usage: OwnerUsage) -> None:
+        self.budgets = SessionBudgets(kv)
+        self._kv = kv
+        self._volumes = volumes
+        self._usage = usage
+        self._drawing = 0
+        """The session whose batch is being applied."""
+        self._ceilings: Mapping[Owner, Used] = {}
+        """The usage up to which its budgets cover that batch."""
+
+    # --- limits
+
+    @cached_property
+    def _limits(self) -> dict[int, dict[Owner, Used]]:
+        found: dict[int, dict[Owner, Used]] = {}
+        for key, packed in self._kv.scan(keys.QUOTA):
+            owner = owner_in(key)
+            found.setdefault(owner.volume, {})[owner] = Used(*unpack(packed))
+        return found
+
+    @property
+    def count(self) -> int:
+        """How many users and groups have a quota, in all volumes."""
+        return sum(map(len, self._limits.values()))
+
+    def volumes(self) -> list[int]:
+        """The volumes in which a user or a group has a quota."""
+        return sorted(self._limits)
+
+    def limits_in(self, volume: int) -> Mapping[Owner, Used]:
+        """The limits of the users and groups in a volume."""
+        return self._limits.get(volume, {})
+
+    def kinds_in(self, volume: int) -> list[int]:
+        """The kinds of owners that may have a quota in a volume."""
+        kinds: list[int] = [OwnerKind.USER, OwnerKind.GROUP] if volume in self._limits else []
+        has_own = any(self.limit(Owner(volume, OwnerKind.VOLUME, 0)))
+        return [*kinds, OwnerKind.VOLUME] if has_own else kinds
+
+    def limit(self, owner: Owner) -> Used:
+        """The limits of an owner; 0: none."""
+        if owner.kind != OwnerKind.VOLUME:
+            return self.limits_in(owner.volume).get(owner, NOTHING)
+        volume = self._volumes.get(owner.volume)
+        return Used(volume.bytes_max, volume.inodes_max)
+
+    def used(self, owner: Owner) -> Used:
+        """The usage of an owner, without the trash."""
+        if owner.kind != OwnerKind.VOLUME:
+            return self._usage.of(owner)
+        volume = self._volumes.without_trash(self._volumes.get(owner.volume))
+        return Used(volume.stored_bytes, volume.inodes)
+
+    def set(self, owner: Owner, limit: Used) -> None:
+        """Set the limits of a user or a group."""
+        limits, key = self._limits.setdefault(owner.volume, {}), keys.tripled(keys.QUOTA, *owner)
+        if any(limit):
+            limits[owner] = limit
+            self._kv.put(key, pack(limit))
+        else:
+            limits.pop(owner, None)
+            self._kv.delete(key)
+        if not limits:
+            del self._limits[owner.volume]
+
+    def remove_volume(self, volume: int) -> None:
+        """Delete the quotas of users and groups in a volume, and all budgets there."""
+        for owner in list(self.limits_in(volume)):
+            self.set(owner, NOTHING)
+        self.budgets.remove_volume(volume)
+
+    def name_of(self, owner: Owner) -> str:
+        """An owner in a message."""
+        volume = f"volume {self._volumes.get(owner.volume).name}"
+        if owner.kind == OwnerKind.VOLUME:
+            return volume
+        return f"{OwnerKind(owner.kind).name.lower()} {owner.id} in {volume}"
+
+    # --- checks
+
+    def check(
+        self,
+        volume: int,
+        uid: int,
+        gid: int,
+        *,
+        inodes: int = 0,
+        stored_bytes: int = 0,
+        credit: Credit | None = None,
+    ) -> None:
+        """OVER_QUOTA when the volume, the user or the group may not use so much more: a
+        ReservedError if sessions have budgets for that owner. NO_ENTRY for new inodes in a removed
+        volume. A change that needs no more is never refused, even if the usage exceeds a quota."""
+        credited = () if credit is None else charged_owners(volume, credit.uid, credit.gid)
+        for owner in charged_owners(volume, uid, gid):
+            needed = Used(stored_bytes, inodes)
+            if credit is not None and owner in credited:
+                needed = needed.minus(credit.amount)
+            if max(needed) > 0:
+                self._check(owner, needed)
+
+    def check_unreserved(self, volume: int) -> None:
+        """ReservedError while a session has a budget in the volume: no limit may change then."""
+        if self.budgets.sessions((volume,)):
+            name = self._volumes.get(volume).name
+            raise ReservedError((volume,), f"mounts hold budgets in volume {name}")
+
+    def _check(self, owner: Owner, needed: Used) -> None:
+        reserved = self.budgets.reserved(owner)
+        if reserved is None:
+            self._check_limit(owner, needed)
+            return
+        used, ceiling = self.used(owner), self._ceilings.get(owner)
+        if ceiling is not None and all(
+            more <= 0 or now + more <= most
+            for now, more, most in zip(used, needed, ceiling, strict=True)
+        ):
+            return
+        others = reserved.minus(self.budgets.of(self._drawing).get(owner, NOTHING))
+        # Also when the usage alone is too high: a holder may have deleted files and not said so.
+        if any(_exceeded(used.plus(others), needed, self.limit(owner))):
+            detail = f"mounts hold budgets for the rest of the quota of {self.name_of(owner)}"
+            raise ReservedError(owner, detail)
+
+    def _check_limit(self, owner: Owner, needed: Used) -> None:
+        if owner.kind == OwnerKind.VOLUME:
+            self._volumes.check_room(
+                owner.volume, inodes=needed.inodes, stored_bytes=needed.stored_bytes
+            )
+            return
+        limit = self.limit(owner)
+        if not any(limit):
+            return
+        used = self.used(owner)
+        in_bytes, in_inodes = _exceeded(used, needed, limit)
+        if in_bytes:
+            raise TideError(
+                Code.OVER_QUOTA,
+                f"{format_size(needed.stored_bytes)} more for {self.name_of(owner)}, which has"
+                f" {format_size(used.stored_bytes)} of {format_size(limit.stored_bytes)}",
+            )
+        if in_inodes:
+            files = "one more file" if needed.inodes == 1 else f"{needed.inodes} more files"
+            raise TideError(
+                Code.OVER_QUOTA,
+                f"{files} for {self.name_of(owner)}, which has {used.inodes} of {limit.inodes}",
+            )
+
+    @contextmanager
+    def drawing_on(self, session: int) -> Iterator[None]:
+        """Changes within this block may use the budgets of a session, which then shrink by the
+        growth of the usage."""
+        budgets = self.budgets.of(session)
+        ceilings = {owner: self.used(owner).plus(left) for owner, left in budgets.items()}
+        self._drawing, self._ceilings = session, ceilings
+        try:
+            yield
+        finally:
+            self._drawing, self._ceilings = 0, {}
+        rest = {}
+        for owner, before in budgets.items():
+            unused = zip(before, ceilings[owner].minus(self.used(owner)), strict=True)
+            rest[owner] = Used(*(max(0, min(amounts)) for amounts in unused))
+        self.budgets.put(session, rest)
+
+
+def _exceeded(used: Used, needed: Used, limit: Used) -> list[bool]:
+    """For bytes and for inodes: whether the addition would exceed the limit."""
+    amounts = zip(used, needed, limit, strict=True)
+    return [more > 0 and 0 < most < now + more for now, more, most in amounts]

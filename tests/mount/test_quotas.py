@@ -1,0 +1,83 @@
+"""``tidefs quota`` on real mounts, also those of the last release."""
+
+import errno
+import json
+import os
+import pwd
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.released.source import LAST_RELEASE, unpack
+
+pytestmark = pytest.mark.mount
+
+ME = pwd.getpwuid(os.getuid()).pw_name
+
+
+def fill(directory):
+    """Create files until the quota refuses one; how many were accepted."""
+    directory.mkdir()
+    for number in range(2_000):
+        try:
+            (directory / str(number)).touch()
+        except OSError as error:
+            if error.errno != errno.EDQUOT:
+                raise
+            return number
+    return None
+
+
+def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
+    cluster = make_cluster()
+
+    def quota(command, *arguments, **options):
+        return cluster.call("quota", command, cluster.folder, *arguments, **options)
+
+    cluster.call("volume", "create", cluster.folder, "home")
+    said = quota("set", "home", "--user", ME, "--files", "200", "--bytes", "1MiB").stdout
+    assert said == f"user {ME} in volume home uses 0 B of 1 MiB and 1 of 200 files\n"
+    quota("set", "home", "--group", "54321", "--bytes", "2MiB")
+    home = cluster.mount() / "home"
+    with (home / "large").open("wb") as file, pytest.raises(OSError, match="quota"):
+        os.posix_fallocate(file.fileno(), 0, 2 << 20)
+    assert fill(home / "many") == 197
+    listed = json.loads(quota("list", "home", "--json").stdout)["quotas"]
+    assert [(one["kind"], one["inodes"], one["inodes_max"]) for one in listed] == [
+        ("user", 200, 200),
+        ("group", 200, 0),
+        ("group", 0, 0),
+    ]
+    assert "54321" in quota("list", "home").stdout
+    (note,) = cluster.healthy()["notes"]
+    assert f"user {os.getuid()} in volume home is nearly used, 200 of 200 files" in note
+
+    for code, words, arguments in [
+        (Exit.USAGE, "no user 'no such'", ("home", "--user", "no such", "--files", "1")),
+        (Exit.USAGE, "--user or --group", ("home", "--files", "1")),
+        (Exit.USAGE, "nothing to change", ("home", "--user", ME)),
+        (Exit.USAGE, "too large", ("home", "--user", ME, "--files", "9" * 30)),
+        (Exit.WRONG, "no volume away", ("away", "--user", ME, "--files", "1")),
+    ]:
+        done = quota("set", *arguments, check=False)
+        assert (done.returncode, words in done.stderr) == (code, True), done.stderr
+    removal = ("--user", os.getuid(), "--files", "none", "--bytes", "none")
+    assert "has no quota" in quota("set", "home", *removal).stdout
+    (home / "more").touch()
+    cluster.call("fsck", cluster.folder)
+
+
+def test_a_mount_of_the_last_release_copes_with_small_logs_and_with_quotas(make_cluster, tmp_path):
+    cluster = make_cluster()
+    last = LiveCluster(cluster.folder, unpack(LAST_RELEASE, tmp_path / "release"))
+    old, new = last.mount("old", "--mode", "strict"), cluster.mount("new", "--mode", "strict")
+    assert fill(old / "many") is None
+    asked = json.loads(os.getxattr(old, "user.tidefs.stats"))["round_trips"]
+    assert asked["BeginLog"] == 2
+    cluster.call("quota", "set", cluster.folder, "root", "--user", ME, "--files", "2202")
+    (new / "few").mkdir()
+    for number in range(49):
+        (new / "few" / str(number)).touch()
+    assert fill(old / "rest") == 149
+    assert len(list((new / "many").iterdir())) == 2_000
+    last.umount(old)
