@@ -32,6 +32,7 @@ COMMANDS = {
     "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
     "join": (".commands.invite", "Have servers of another machine's cluster on this one"),
     "volume": (".commands.volume", "Manage volumes: directories with a quota, copies and a mode"),
+    "quota": (".commands.quota", "Limit the bytes and files of users and groups in a volume"),
     "snapshot": (".commands.snapshot", "Keep directories as they are: .snapshots/NAME"),
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),

@@ -114,7 +114,7 @@ TABLE: dict[Code, Row] = {
     Code.NO_SUCH_POSITION: Row(errno.ENXIO, False, "there is no data behind that offset"),
     Code.FENCED: Row(errno.EIO, False, "another session has acquired the lock"),
     Code.NO_LOCKS: Row(errno.ENOLCK, False, "there are too many locks"),
-    Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota of the volume is used up"),
+    Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota is used up"),
     Code.IN_USE: Row(errno.EBUSY, False, "a volume is mounted there"),
     Code.BUSY: Row(errno.EBUSY, True, "busy"),
     Code.TIMED_OUT: Row(errno.ETIMEDOUT, True, "no answer in time"),

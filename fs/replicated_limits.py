@@ -48,8 +48,19 @@ LOCKS_PER_INODE_MAX = 8_192  # of one kind
 LOCK_WAITS_PER_INODE_MAX = 1_024  # of one kind
 LOCKS_PER_SESSION_MAX = 32_768  # held and requested
 
+# Quotas, and the budgets of sessions.
+QUOTAS_MAX = 4_096  # of users and groups, in all volumes: a status reads the usage of each
+BUDGETS_MAX = 64  # of one session
+BUDGET_PARTS = 4  # a budget is one such part of what is free
+BUDGET_MIN_BYTES = 64 * _KIB
+BUDGET_MAX_BYTES = 256 * _MIB
+BUDGET_MIN_INODES = 8
+BUDGET_MAX_INODES = 16_384
+
 # Modification logs of clients.
-LOG_INODES = 1 << 20  # inode numbers that are reserved with a log
+LOG_INODES = 1 << 20  # inode numbers that are reserved with a log; from version 3 on, at most
+LOG_INODES_MIN = 1_024
+LOG_INODES_GROWTH = 8  # a log gets so many times the numbers that its predecessor has used
 REINTEGRATED_AT_ONCE_MAX = 256  # changes in one entry: some milliseconds of CPU on the leader
 # files that a client may overwrite and sync in place before it reports the change
 OVERWRITTEN_MAX = 64

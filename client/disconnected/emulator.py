@@ -53,7 +53,7 @@ from ...fs.messages.meta import (
     Space,
     Unlink,
 )
-from ...fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from ...metaserver.state.effects import Context
@@ -128,7 +128,7 @@ class Emulator:
         self._others: dict[type[Request[Any]], Callable[[Any], Message]] = {
             NoteReadings: lambda request: Done(),
             ReportFailure: lambda request: Done(),
-            Claim: lambda request: Node(self._require(request.inode)),
+            Claim: lambda request: Claimed(self._require(request.inode)),
             ClaimFree: lambda request: Nodes(self._known(request.inodes)),
             Confirm: lambda request: Nodes(self._known(request.inodes)),
             GetContents: lambda request: Contents([], []),

@@ -31,7 +31,7 @@ from ...fs.messages.meta import (
     SetXattr,
     Target,
 )
-from ...fs.messages.promises import Contents, Nodes
+from ...fs.messages.promises import Claimed, Contents, Nodes
 from ...metaserver.state.tables.dentries import Dentry
 from .tree import Named, Tree
 
@@ -59,6 +59,7 @@ class Replies:
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
             Entry: self._entry,
             Node: self._node,
+            Claimed: self._node,
             Listing: self._listing,
             Target: self._target,
             Content: self._one,

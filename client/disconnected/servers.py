@@ -53,6 +53,7 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import BeginLog, Reintegrate
+from ...fs.messages.quotas import ReserveBudgets
 from ...fs.ports.clock import Clock
 from ..servers.counters import Counters
 from ..servers.future import resolved, then
@@ -567,7 +568,7 @@ class DisconnectableServers:
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
         was_sent = not self.emulates
-        is_of_log = isinstance(request, BeginLog | Reintegrate)
+        is_of_log = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
         if (
             is_of_log and not was_sent
         ):  # who sends the log has not noticed yet that it is taken over

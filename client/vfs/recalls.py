@@ -13,6 +13,7 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.limits import WRITE_BACK_MS
+from ...fs.messages.quotas import BUDGETS
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
@@ -57,7 +58,7 @@ class Recalls:
         """The promises of these inodes end now. What is returned ends when nothing that began under
         them is in progress; None: nothing is."""
         busy = []
-        known_here_only = False
+        known_here_only = BUDGETS in inodes and self._reintegrator.give_up_budgets()
         for inode in inodes:
             self._local_changes.recalled(inode)
             known_here_only = known_here_only or self._reintegrator.touches(inode)

@@ -44,6 +44,7 @@ class Transfers:
 
     def __init__(self, core: Core) -> None:
         self._backend = core.backend
+        self._attributes = core.metadata.attributes
         self._files = core.files
         self._open_files = core.open_files
         self._reader = core.reader
@@ -165,7 +166,9 @@ class Transfers:
         """Write the bytes of a container to a file without a name, which a Publish can name as its
         source. The caller must ``drop`` it. ``beside``: an inode in the same volume. Also the
         checksum."""
-        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, 0, 0, 0, False))
+        known = self._attributes.peek(container.inode)  # the bytes count for the file's owner
+        uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
+        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
         source = self._open_files.open_made(made.attributes)
         try:
             total = await self._write(container, source)

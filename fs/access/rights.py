@@ -17,6 +17,7 @@ from ..messages import (
     modlog,
     names,
     promises,
+    quotas,
     raft,
     snapshots,
     volumes,
@@ -46,6 +47,7 @@ OF_ALL_CLIENTS = frozenset(
 OF_THE_UNLIMITED = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
+        *(quotas.SetQuota, quotas.ListQuotas, quotas.ReserveBudgets),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
         *(names.FindNames, locks.ListLocks),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.ListSnapshots),

@@ -39,8 +39,8 @@ class Entry(Message):
 
 
 class Node(Message):
-    """One inode. ``limited``, in the reply to a Claim: the inode counts against a quota, or is in a
-    volume of its own. So changes must be requested, not made in advance."""
+    """One inode. ``limited``, in the reply to a Claim: the client cannot predict the result of a
+    change. So changes must be requested, not made in advance."""
 
     attributes: Attributes
     promised: bool = False
@@ -256,11 +256,14 @@ class GetXattr(Request[Value]):
 @method(0x0107)
 class GetSpace(Request[Space]):
     """The result of statfs for the volume of an inode: its quota, if it has one, limited by the
-    space of the cluster."""
+    space of the cluster. The quotas of its user and group limit the free bytes of a file. For a
+    directory, ``by_quota`` is also set if the volume has such quotas."""
 
     inode: int = ROOT
     was_refused: bool = False
     """A write has just got NO_SPACE: the reply has ``grows_soon``."""
+    without_quotas: bool = False
+    """The bytes in the reply are those of the cluster."""
 
 
 @method(0x0108)
@@ -305,6 +308,8 @@ class GetLayout(Request[Layout]):
     first: int
     count: int
     write: bool
+    volume: int = ROOT
+    """The volume of a file that is not reported yet, which decides the number of replicas."""
 
 
 @method(0x010C)

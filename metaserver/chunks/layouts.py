@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.base import Done
 from ...fs.messages.meta import GetLayout, Layout, ReportFailure
@@ -167,7 +168,7 @@ class Layouts:
                 handle = chunk.handle
                 grant = self._chunks.grants.known(handle)
             else:
-                reservation = self._reservation(request.inode, index, session)
+                reservation = self._reservation(request, index, session)
                 handle = reservation.handle
                 grant = self._granted(reservation)
             if grant is not None:
@@ -181,15 +182,16 @@ class Layouts:
                 return None
         return _Draft(places, ungranted)
 
-    def _reservation(self, inode: int, index: int, session: int) -> Reservation:
+    def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:
         """The reservation of a missing chunk; a new one when there is none that can be
         committed."""
-        reservations = self._chunks.reservations
+        inode, reservations = request.inode, self._chunks.reservations
         found = reservations.at(session, inode, index)
         if self._state.is_preallocated(inode):
             if found is not None:
                 return found
-            return reservations.reserve(session, inode, index, self._chunks.handles.take())
+            volume = request.volume if self._state.is_mount_point(request.volume) else ROOT
+            return reservations.reserve(session, inode, index, self._chunks.handles.take(), volume)
         if found is not None and found.handle > self._state.dropped_handle(inode, index):
             return found
         self._check_room(inode)

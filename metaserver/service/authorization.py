@@ -98,9 +98,9 @@ class Authorization:
             return found
         return volumes.Volumes([one for one in found.volumes if one.root == access.volume])
 
-    def is_limited(self, peer: Peer, inode: int) -> bool:
+    def is_limited(self, peer: Peer, inode: int, *, scoped: bool) -> bool:
         """Whether a change of the inode may be refused that its client takes to be possible."""
-        return self.limits(peer) is not None or self._state.is_limited(inode)
+        return self.limits(peer) is not None or self._state.is_limited(inode, scoped=scoped)
 
     # --- whose it is -------------------------------------------------------------------------
 

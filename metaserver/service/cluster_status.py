@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
+from ...fs.attributes import Kind
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -14,6 +15,7 @@ from ...fs.ports.clock import elapsed_ns
 from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
 from ..chunks.placement import ROOM_PARTS
+from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from . import draining
 from .group_status import GroupView
 from .leader import Leader
@@ -62,7 +64,7 @@ class IncidentLog:
 
 def space(leader: Leader, request: GetSpace) -> Space:
     """See ``GetSpace``. What is in the trash counts as free: it goes as soon as room is needed."""
-    trash = leader.state.tables.trash
+    tables, trash = leader.state.tables, leader.state.tables.trash
     volume = leader.state.tables.volumes.without_trash(leader.state.volume_of(request.inode))
     copies = max(1, leader.state.copies_in(volume.root))
     servers = leader.chunks.servers.all()
@@ -70,11 +72,17 @@ def space(leader: Leader, request: GetSpace) -> Space:
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // copies
     free_bytes = min(total_bytes, free_bytes + trash.stored_bytes())
     free_inodes, by_quota = -1, False
-    if volume.bytes_max:
+    if volume.bytes_max and not request.without_quotas:
         total_bytes = volume.bytes_max
         left_bytes = max(0, total_bytes - volume.stored_bytes)
         by_quota = left_bytes <= free_bytes
         free_bytes = min(free_bytes, left_bytes)
+    if tables.quotas.limits_in(volume.root) and not request.without_quotas:
+        inode = tables.inodes.require(request.inode)
+        if inode.kind is not Kind.FILE:
+            by_quota = True
+        elif (left := free_bytes_of_owners(tables, inode)) is not None and left <= free_bytes:
+            free_bytes, by_quota = left, True
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - volume.inodes)
     grows_soon = request.was_refused and leader.trash.gives_room
@@ -106,6 +114,7 @@ def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
     """What is worth knowing, and no problem."""
     for volume in leader.state.volumes():
         yield from _quota_notes(volume)
+    yield from owner_notes(leader.state.tables, QUOTA_NEARLY_USED)
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until room is needed"
     yield from draining.notes(leader)

@@ -16,6 +16,7 @@ from ..chunks.maintenance import Maintenance
 from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import HEARTBEATS_PER_GAP, PauseAwareClock
+from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
 from ..sessions.connections import SessionConnections
 from ..sessions.recalls import Recalls, RecallStatistics
@@ -98,6 +99,9 @@ class Leader:
             config.trash // 1000,
             self.sessions.orphans.wake,
         )
+        self.budgets = BudgetRecalls(
+            state, driver, clock, self.sessions.leases, self.connections, self.coherence
+        )
         self.mutations = Mutations(
             state,
             driver,
@@ -107,6 +111,7 @@ class Leader:
             self.coherence,
             self.volume_remover,
             self.snapshot_keeper,
+            self.budgets,
         )
 
     async def begin(self) -> None:
@@ -120,6 +125,7 @@ class Leader:
         """For ever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.sessions.run)
+            nursery.start_soon(self.budgets.run)
             nursery.start_soon(self.chunks.run)
             nursery.start_soon(self.capabilities.run)
             nursery.start_soon(self.maintenance.run)

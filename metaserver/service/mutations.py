@@ -23,10 +23,12 @@ from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..replication.proposals import Origin
+from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence, PendingChange
 from ..sessions.orphan_reaper import REAP_PATIENCE_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
+from ..state.tables.quotas import ReservedError
 from .snapshot_schedule import SnapshotKeeper
 from .volume_removal import VolumeRemover
 
@@ -73,6 +75,7 @@ class Mutations:
         coherence: Coherence,
         volume_remover: VolumeRemover,
         snapshot_keeper: SnapshotKeeper,
+        budgets: BudgetRecalls,
     ) -> None:
         self._state = state
         self._driver = driver
@@ -82,6 +85,7 @@ class Mutations:
         self._coherence = coherence
         self._volume_remover = volume_remover
         self._snapshot_keeper = snapshot_keeper
+        self._budgets = budgets
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -110,7 +114,7 @@ class Mutations:
             if mutation.sequence < refused.sequence:
                 raise _stale(mutation)
             raise refused.error
-        return self._propose(mutation, request, payload, done)
+        return self._propose(mutation, self._budgets.admitted(request), payload, done)
 
     def moved(self, session: int) -> None:
         """The session continues on another connection than the one on which it has asked."""
@@ -208,6 +212,9 @@ class Mutations:
         _check_size(request, payload)
         try:
             self._state.precheck(request, payload, mutation.session)
+            self._budgets.check(mutation.session, request)
+        except ReservedError as error:
+            raise self._budgets.take_back(error) from None
         except TideError as error:
             if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
@@ -229,6 +236,8 @@ class Mutations:
         def answered(outcome: Message | TideError, index: int) -> None:
             del self._in_flight[mutation.session, mutation.slot]
             self._coherence.end(in_flight.pending)
+            if isinstance(outcome, ReservedError):
+                outcome = self._budgets.take_back(outcome)
             if isinstance(outcome, TideError):
                 if index == 0:
                     self._remember(mutation, outcome)

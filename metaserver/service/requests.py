@@ -25,7 +25,8 @@ from ...fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ...fs.messages.hello import CHUNKSERVER
-from ...fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
@@ -34,6 +35,7 @@ from ..chunks.copy_check import check_copies
 from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered
 from ..state.entries import EndSession, StartSession
+from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content, opened
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
@@ -90,6 +92,7 @@ class Service:
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
             meta.GetSpace: lambda request, caller: Answer(space(leader, request)),
+            ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,
             CheckCopies: lambda request, caller: Answer(
@@ -383,13 +386,16 @@ class Service:
         claimed = await self._coherence.claim(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )
-        limited = self._authorization.is_limited(caller.peer, inode)
-        return Answer(meta.Node(self._state.attributes(inode), promised=claimed, limited=limited))
+        limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
+        scope = scope_of(self._state.tables, inode) if request.scoped else None
+        return Answer(Claimed(self._state.attributes(inode), claimed, limited, scope))
 
     def _claim_free(self, request: ClaimFree, caller: Caller) -> Answer:
         inodes = request.inodes[:CONFIRMED_MAX]
-        claimed = self._coherence.claim_free(self._claimer(caller), inodes)
-        return Answer(Nodes([self._state.attributes(inode) for inode in claimed]))
+        scoped = request.scoped and self._authorization.limits(caller.peer) is None
+        claimed = self._coherence.claim_free(self._claimer(caller), inodes, scoped=scoped)
+        scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
+        return Answer(Nodes([self._state.attributes(inode) for inode in claimed], scopes=scopes))
 
     def _claimer(self, caller: Caller) -> int:
         session = self._session(caller)

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from ...fs.attributes import MODE_XATTR
 from ...fs.codec import unpack
 from ...fs.limits import NAME_MAX_BYTES
-from ...fs.messages import access, locks, meta, modlog, promises, snapshots, volumes
+from ...fs.messages import access, locks, meta, modlog, promises, quotas, snapshots, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
@@ -178,6 +178,8 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     volumes.SetVolume: _volume,
     volumes.MountVolume: _mount,
     volumes.RemoveVolume: _volume,
+    quotas.SetQuota: _nothing,
+    quotas.ReserveBudgets: _nothing,
     locks.SetLock: _nothing,
     locks.Unlock: _nothing,
     locks.Withdraw: _nothing,
@@ -279,6 +281,7 @@ REPLY_SETS: dict[type[Message], Callable[[Any], Inodes]] = {
     meta.Node: _of_one,
     meta.Content: _of_one,
     meta.Listing: _of_listing,
+    promises.Claimed: _of_one,
     promises.Nodes: _of_many,
     promises.Contents: _of_many,
 }

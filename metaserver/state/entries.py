@@ -294,6 +294,13 @@ class ForgetServers(Request[Done]):
     servers: list[int]
 
 
+@method(0x0340)
+class ReleaseBudgets(Request[Done]):
+    """A session has answered the recall of its budgets."""
+
+    session: int
+
+
 INTERNAL_METHODS = frozenset(
     request.METHOD
     for request in (
@@ -322,6 +329,7 @@ INTERNAL_METHODS = frozenset(
         RaiseNumbers,
         DrainServers,
         ForgetServers,
+        ReleaseBudgets,
     )
 )
 """Changes that a client may not request."""

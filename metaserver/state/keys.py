@@ -42,6 +42,8 @@ From cluster version 3 on:
 | 0x81 directory                  | TreeSize and its reported part: ``tree_sizes.py``   |
 | 0x82 directory                  | nothing: its size is not reported to its parent yet |
 | 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
+| 0x88 volume, kind, id           | (most bytes, most inodes): see ``quotas.py``        |
+| 0x89 session                    | its budgets: see ``budgets.py``                     |
 | 0x90 to 0x94                    | the trash: see ``trash/records.py``                 |
 
 A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
@@ -95,7 +97,8 @@ TREE_SIZE = b"\x81"
 UNREPORTED = b"\x82"
 OWNER_USAGE = b"\x83"
 
-# 0x88 to 0x8f: quotas.
+QUOTA = b"\x88"
+BUDGET = b"\x89"
 
 TRASH_DIRECTORY = b"\x90"
 TRASH_ENTRY = b"\x91"

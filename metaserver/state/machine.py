@@ -20,6 +20,7 @@ from .operations.registry import decide, logged_request
 from .queries import Queries
 from .records import SlotRecord
 from .tables.catalog import Tables
+from .tables.quotas import ReservedError
 from .tables.sessions import cacheable
 
 
@@ -82,6 +83,8 @@ class State(Queries):
         except TideError as error:
             return error
         reply = self._carry_out(entry, effects)
+        if isinstance(reply, ReservedError):
+            return reply
         answer = cacheable(reply, self.tables.totals.version)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)
         return reply

@@ -1,6 +1,7 @@
 """Queries: methods that read the state, and answer in the terms of the messages."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import unpack
@@ -33,6 +34,7 @@ from .records import (
 from .tables.catalog import Tables
 from .tables.chunks import INDEX_END, NO_CUT
 from .tables.inode import Inode, decoded
+from .tables.quotas import ReservedError
 from .tables.volumes import described
 
 
@@ -74,17 +76,17 @@ class Queries:
         number."""
         return self.tables.names.resolve(parent, name) if 0 < parent <= NUMBER_MAX else 0
 
-    def is_limited(self, inode: int) -> bool:
-        """Whether a quota may refuse changes of an inode, or it is in another volume than the root
-        of the tree, or has snapshots. Then a client cannot predict the result of a change."""
-        found = self.tables.inodes.get(inode)
-        root = self.tables.volumes.get(ROOT)
-        return (
-            found is None
-            or found.volume != ROOT
-            or root.bytes_max + root.inodes_max > 0
-            or inode in self.tables.history.directories
-        )
+    def is_limited(self, inode: int, *, scoped: bool = False) -> bool:
+        """Whether a client cannot predict the result of a change of an inode: it has snapshots, or
+        its volume is being removed. A client that is not ``scoped`` (see ``Claim``) can predict
+        only in the root volume, and under no quota."""
+        tables = self.tables
+        found = tables.inodes.get(inode)
+        if found is None or inode in tables.history.directories:
+            return True
+        if scoped and tables.totals.migrated_index:
+            return tables.volumes.get(found.volume).removed
+        return found.volume != ROOT or bool(tables.quotas.kinds_in(ROOT))
 
     def attributes(self, inode: int) -> Attributes:
         """STALE_HANDLE when it is gone. Orphans still have attributes."""
@@ -281,9 +283,10 @@ class Queries:
         return [described(one, self.mounted_in(one.root)) for one in found]
 
     def check_room(self, inode: int) -> None:
-        """OVER_QUOTA when the volume of a file is full."""
-        volume = self.tables.inodes.require(inode).volume
-        self.tables.volumes.check_room(volume, stored_bytes=1)
+        """OVER_QUOTA when a quota of a file is certainly used up."""
+        found = self.tables.inodes.require(inode)
+        with suppress(ReservedError):  # the Commit decides
+            self.tables.quotas.check(found.volume, found.uid, found.gid, stored_bytes=1)
 
     def is_mount_point(self, inode: int) -> bool:
         """Whether an inode is the root of a volume that can be moved."""

@@ -19,6 +19,7 @@ from ..state.entries import (
     EndSession,
     Noop,
     Reap,
+    ReleaseBudgets,
     ReserveHandles,
     StartSession,
 )
@@ -35,6 +36,7 @@ _FREES_SPACE = (
     # changes when it learns of the full disk.
     Reintegrate,
     Reap,
+    ReleaseBudgets,
     EmptyBin,
     RemoveSnapshot,
     RemoveAccess,

@@ -25,7 +25,15 @@ from tidefs.fs.messages import locks, meta, names
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.modlog import MAKING, Reintegrate
 from tidefs.fs.messages.places import ChunkPlace, ServerPlace
-from tidefs.fs.messages.promises import Claim, ClaimFree, Confirm, Contents, GetContents, Nodes
+from tidefs.fs.messages.promises import (
+    Claim,
+    Claimed,
+    ClaimFree,
+    Confirm,
+    Contents,
+    GetContents,
+    Nodes,
+)
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set
 from tidefs.metaserver.state.check.invariants import check
@@ -366,13 +374,13 @@ class FakeMeta:
         simple = {
             meta.Lookup: state.lookup,
             meta.GetAttributes: lambda inode: meta.Node(state.attributes(inode)),
-            Claim: lambda inode: meta.Node(state.attributes(inode)),
+            Claim: lambda inode, _: Claimed(state.attributes(inode)),
             meta.ReadLink: lambda inode: meta.Target(state.read_link(inode)),
             meta.ReadDirectory: lambda *which: state.listing(*which[:3]),
             meta.ListXattrs: lambda inode: meta.Names(state.xattr_names(inode)),
             meta.GetXattr: lambda *which: meta.Value(state.xattr(*which)),
             names.FindNames: lambda *_: state.find_names(request),
-            meta.GetSpace: self._space,
+            meta.GetSpace: lambda inode, was_refused, _: self._space(inode, was_refused),
             meta.GetLayout: lambda *_: self.layout(request),
             meta.GetExtents: state.extents,
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
@@ -387,7 +395,7 @@ class FakeMeta:
         found = [self.cluster.state.tables.inodes.get(inode) for inode in inodes]
         return Nodes([inode.attributes() for inode in found if inode is not None])
 
-    def free(self, inodes):
+    def free(self, inodes, _scoped):
         """Those that nobody else is promised."""
         promises, state = self.cluster.promises, self.cluster.state
         found = [one for one in inodes if not promises.get(one, {}).keys() - {self}]

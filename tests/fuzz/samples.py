@@ -45,6 +45,7 @@ def _sample(info: Any) -> Any:
 
 _SAMPLES: dict[type, Callable[[Any], Any]] = {
     msgspec.inspect.StructType: lambda info: info.cls(*(_sample(one.type) for one in info.fields)),
+    msgspec.inspect.NamedTupleType: lambda info: info.cls(*(_sample(f.type) for f in info.fields)),
     msgspec.inspect.ListType: lambda info: [_sample(info.item_type)] * 2,
     msgspec.inspect.VarTupleType: lambda info: (_sample(info.item_type),),
     msgspec.inspect.TupleType: lambda info: tuple(_sample(item) for item in info.item_types),

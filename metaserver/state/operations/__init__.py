@@ -16,6 +16,7 @@ from . import (  # noqa: F401
     mkdir,
     publish,
     punch,
+    quotas,
     reap,
     reintegrate,
     rename,

@@ -19,6 +19,7 @@ from .checks import (
     check_room_for_link,
     check_same_volume,
 )
+from .new_inode import check_quotas
 from .registry import Perform, operation
 
 _FLAGS = int(RenameFlags.NOREPLACE | RenameFlags.EXCHANGE | RenameFlags.WHITEOUT)
@@ -89,7 +90,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
         check_no_snapshots(tables, displaced, str(new))
     _check_room_for_parent(old, new, moved, displaced)
     if whiteout:
-        tables.volumes.check_room(old.directory.volume, inodes=1)
+        check_quotas(tables, old.directory, moved.uid, moved.gid)
 
     def perform(context: Context) -> Message:
         left = _make_whiteout(tables, old, moved, context) if whiteout else None

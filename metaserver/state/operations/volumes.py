@@ -58,6 +58,8 @@ def set_volume(tables: Tables, request: SetVolume, payload: Buffer) -> Perform:
     _check_settings(request.settings)
     volume = tables.volumes.require(request.root)
     root = tables.inodes.require(request.root)
+    if request.settings.bytes_max is not None or request.settings.inodes_max is not None:
+        tables.quotas.check_unreserved(volume.root)
 
     def perform(context: Context) -> Message:
         _set(volume, request.settings)
@@ -103,6 +105,7 @@ def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Per
 
     def perform(context: Context) -> Message:
         if not volume.removed:
+            tables.quotas.remove_volume(volume.root)
             volume.removed = True
             tables.volumes.put(volume)
             for snapshot in tables.history.snapshots:

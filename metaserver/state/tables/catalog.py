@@ -18,6 +18,7 @@ from .inline_data import InlineBytes
 from .inodes import Inodes
 from .modification_logs import ModificationLogs
 from .owner_usage import OwnerUsage
+from .quotas import Quotas
 from .servers import Servers
 from .sessions import Sessions
 from .trash import Trash
@@ -39,6 +40,7 @@ class Tables:
         self.back_references = BackReferences(history)
         self.sizes = TreeSizes(kv, self.back_references)
         self.owners = OwnerUsage(kv)
+        self.quotas = Quotas(kv, self.volumes, self.owners)
         self.usage = UsageCounting(kv, self.totals, self.back_references, self.sizes, self.owners)
         self.inodes = Inodes(history, self.totals, self.volumes, self.usage)
         self.names = Names(history, self.usage)

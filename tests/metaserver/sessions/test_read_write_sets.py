@@ -8,7 +8,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHUNK_BYTES, LOCK_END
-from tidefs.fs.messages import access, locks, meta, modlog, promises, snapshots, volumes
+from tidefs.fs.messages import access, locks, meta, modlog, promises, quotas, snapshots, volumes
 from tidefs.fs.messages.base import METHODS
 from tidefs.metaserver.sessions.read_write_sets import (
     READ_SETS,
@@ -126,6 +126,10 @@ BUILDERS = {
         st.just(LOCK_END),
     ),
     locks.Withdraw: st.builds(locks.Withdraw, INODES, st.integers(1, 20)),
+    quotas.SetQuota: st.builds(
+        quotas.SetQuota, DIRECTORIES, st.just(0), OWNERS, st.integers(0, 9), st.integers(0, 9)
+    ),
+    quotas.ReserveBudgets: st.just(quotas.ReserveBudgets([quotas.Owner(1, 0, 0)], False)),
     modlog.BeginLog: st.builds(modlog.BeginLog, st.just(0)),
     volumes.CreateVolume: st.builds(
         volumes.CreateVolume,
