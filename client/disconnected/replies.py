@@ -31,7 +31,7 @@ from ...fs.messages.meta import (
     SetXattr,
     Target,
 )
-from ...fs.messages.promises import Contents, Nodes
+from ...fs.messages.promises import Claimed, Contents, Nodes
 from ...fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
 from ...fs.snapshot_inodes import is_in_snapshot
 from ...metaserver.state.tables.dentries import Dentry
@@ -61,6 +61,7 @@ class Replies:
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
             Entry: self._entry,
             Node: self._node,
+            Claimed: self._node,
             Listing: self._listing,
             Target: self._target,
             Content: self._one,

@@ -20,6 +20,7 @@ from ..state.entries import (
     Noop,
     PurgeHour,
     Reap,
+    ReleaseBudgets,
     ReserveHandles,
     StartSession,
 )
@@ -36,6 +37,7 @@ _FREES_SPACE = (
     # changes when it learns of the full disk.
     Reintegrate,
     Reap,
+    ReleaseBudgets,
     EmptyBin,
     PurgeHour,
     RemoveSnapshot,
