@@ -42,7 +42,10 @@ class PathRights:
     def _reach(self, number: int, likely_directory: int) -> Reach | None:
         """None: the inode does not exist."""
         if is_in_trash(number):
-            return Reach.REACHED if self._rights.has_path_in_trash(number) else Reach.OUTSIDE
+            if not self._access.is_limited_by_path:
+                return Reach.REACHED
+            volume = self._rights.volume_through_trash(number)
+            return self._live.inside(volume) if volume else Reach.OUTSIDE
         if is_in_snapshot(number):
             view, number = split(number)
             if view == DIRECTORY:

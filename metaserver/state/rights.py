@@ -19,8 +19,8 @@ from ...fs.messages.access import ANY_USER, Access
 from ...fs.messages.base import Request
 from ...fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
 from ...fs.replicated_limits import NAME_MAX_BYTES
-from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, split
-from . import keys
+from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, is_in_trash, split
+from . import keys, trash_rights
 from .history import Past
 from .kv import KeyValue
 from .needs import NEEDS, Need, Needed
@@ -79,16 +79,23 @@ class Rights:
 
     def may_search(self, tables: Tables, directory: Inode) -> bool:
         """Whether a path may lead through a directory of ``tables``, which may be a snapshot."""
-        attributes = directory.attributes()
-        if self._user.owns(attributes):
-            return True
-        acl = tables.xattrs.get(directory.number, ACCESS) if directory.xattrs else None
-        return permits(self._user, SEARCH, attributes, None if acl is None else decode(acl))
+        return self._owns(directory) or self._may_search(
+            directory, tables.xattrs.of_name(directory, ACCESS)
+        )
 
-    def has_path_in_trash(self, number: int) -> bool:
-        """Whether the machine has a path to the inode with this number in the trash. A machine that
-        is limited to a directory never has one."""
-        return not self._directory
+    def volume_through_trash(self, number: int) -> int:
+        """The volume from whose root the machine has a path to an inode in the trash; 0: it has
+        none. A machine that is limited to a directory never has one."""
+        if self._directory:
+            return 0
+        return trash_rights.volume_reached(self._tables, number, self._may_search, self._owns)
+
+    def _may_search(self, directory: Inode, acl: bytes | None) -> bool:
+        entries = None if acl is None else decode(acl)
+        return self._owns(directory) or permits(self._user, SEARCH, directory.attributes(), entries)
+
+    def _owns(self, inode: Inode) -> bool:
+        return self._user.owns(inode.attributes())
 
     # --- inodes ------------------------------------------------------------------------------
 
@@ -116,17 +123,15 @@ class Rights:
     def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
         """An inode and its access list, also in a snapshot or in the trash. ``.snapshots`` and
         ``.trash`` are like the directory that they are in."""
-        tables = self._tables
+        tables, shown = self._tables, number
         where, number = split(number) if is_in_snapshot(number) else (DIRECTORY, number)
         if where in (DIRECTORY, TRASH):
             return _stored(tables.kv, number)
         if (snapshot := tables.history.list.numbered(where)) is not None:
             return _stored(Past(tables.kv, tables.history, snapshot.epoch), number)
-        found = tables.trash.bins.numbered(where)
-        if found is None:
-            return None, None
-        bins = tables.trash.bins
-        return bins.inode(found, number), bins.xattrs(found, number).get(ACCESS)
+        if is_in_trash(shown):
+            return trash_rights.inode_with_acl(tables, shown)
+        return None, None
 
     def _named(self, directory: int, name: bytes) -> Inode | None:
         tables = self._tables
@@ -134,9 +139,7 @@ class Rights:
             return None  # too long for a key
         if not is_in_snapshot(directory):
             return tables.inodes.get(tables.names.resolve(directory, name))
-        where, directory = split(directory)
-        found = tables.trash.bins.numbered(where)
-        return None if found is None else tables.trash.bins.find(found, directory, name)
+        return trash_rights.inode_named(tables, directory, name) if is_in_trash(directory) else None
 
     # --- what only the superuser may set -----------------------------------------------------
 

@@ -142,16 +142,13 @@ def _check_fits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
     if entry.is_directory:
         saved = trash_view.directory_at(tables, trash_view.number_of(entry))
         check_room_for_link(directory)
-        _check_quota(tables, saved.volume, saved.uid, saved.gid, 0)
+        tables.quotas.check(saved.volume, saved.uid, saved.gid, inodes=1)
         return
     inode = tables.inodes.require(entry.target)
     check_room_for_link(inode)
     if tables.inodes.is_trashed(inode.number):
-        _check_quota(tables, inode.volume, inode.uid, inode.gid, inode.stored_bytes)
-
-
-def _check_quota(tables: Tables, volume: int, uid: int, gid: int, stored_bytes: int) -> None:
-    tables.volumes.check_room(volume, inodes=1, stored_bytes=stored_bytes)
+        volume, uid, gid = inode.volume, inode.uid, inode.gid
+        tables.quotas.check(volume, uid, gid, inodes=1, stored_bytes=inode.stored_bytes)
 
 
 def _take_out(

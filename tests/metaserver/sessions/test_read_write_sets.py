@@ -10,6 +10,8 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHUNK_BYTES, LOCK_END
 from tidefs.fs.messages import access, locks, meta, modlog, promises, quotas, snapshots, volumes
 from tidefs.fs.messages.base import METHODS
+from tidefs.fs.messages.trash import Restore, RestoreEntries
+from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
 from tidefs.metaserver.sessions.read_write_sets import (
     READ_SETS,
     REPLY_SETS,
@@ -21,6 +23,7 @@ from tidefs.metaserver.sessions.read_write_sets import (
 from tidefs.metaserver.state.entries import (
     CorrectCounts,
     CorrectRecords,
+    CorrectUsage,
     RaiseNumbers,
     Reconnect,
     ReserveHandles,
@@ -158,6 +161,10 @@ BUILDERS = {
     CorrectRecords: st.just(CorrectRecords([])),
     Reconnect: st.builds(Reconnect, INODES, st.just(b""), st.just(0), st.just(b"")),
     CorrectCounts: st.just(CorrectCounts(0, 0, 0, 0, 0, [])),
+    CorrectUsage: st.just(CorrectUsage(1, [], [])),
+    # The trash is empty here: see test_a_restoration_touches_what_it_links.
+    Restore: st.builds(Restore, DIRECTORIES, NAMES, DIRECTORIES, NAMES, st.just(0)),
+    RestoreEntries: st.builds(RestoreEntries, DIRECTORIES, st.just(0)),
     RaiseNumbers: st.just(RaiseNumbers(1, 1)),
 }
 
@@ -289,6 +296,19 @@ def check_touched(cluster, requests):
 )
 def test_what_these_change_they_touch(cluster, requests, changed):
     assert check_touched(cluster, requests) == changed
+
+
+@pytest.mark.parametrize("is_tree", [False, True])
+def test_a_restoration_touches_what_it_links(cluster, is_tree):
+    """File 4 has another name, and file 7 is displaced. The trash numbers its top directory 1."""
+    hour, directory = inode_in(TRASH_DIRECTORIES, 2), inode_in(TRASH_DIRECTORIES, 3)
+    requests = [snapshots.SetTrash(0, 9), meta.Unlink(2, b"a")]
+    if is_tree:
+        requests += [Restore(hour, b"a", 3, b"new", 0), RestoreEntries(directory, 0)]
+    else:
+        requests += [Restore(directory, b"a", 3, b"b", 0)]
+    changed = check_touched(cluster, requests)
+    assert changed == ({4, cluster.state.resolve(3, b"new")} if is_tree else {3, 4, 7})
 
 
 def test_what_any_changes_change_they_touch(new_cluster):

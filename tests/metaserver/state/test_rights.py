@@ -1,6 +1,7 @@
 """A machine that is bound to one user can do what that user can, however it asks."""
 
 import pytest
+from tidefs.fs.access.rights import HiddenError
 from tidefs.fs.acl import ACCESS, AclEntry, Tag, encode
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
@@ -8,10 +9,14 @@ from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess, RemoveAccess
 from tidefs.fs.messages.base import as_sent
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
+from tidefs.fs.messages.trash import Restore
+from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.entries import Reap, SecureCluster
+from tidefs.metaserver.state.path_rights import PathRights
 from tidefs.metaserver.state.rights import Rights
 from tidefs.metaserver.state.tables.sessions import nonce_of
+from tidefs.tests.metaserver.state.test_trash import at, hours
 
 ANNA = 1000
 LAPTOP = Access(7, "laptop", uid=ANNA, groups=[ANNA])
@@ -92,8 +97,9 @@ def test_the_sticky_bit_counts_in_the_trash(cluster, ask):
     assert ask(meta.Unlink(common, b"file")) is Code.ACCESS_DENIED
     cluster.do(meta.Unlink(common, b"file"))
     cluster.do(Reap([file]))
-    (hour,) = cluster.state.tables.trash.bins
-    assert ask(meta.Unlink(inode_in(hour.number, common), b"file")) is Code.ACCESS_DENIED
+    in_trash = at(cluster, *hours(cluster), b"dir")
+    assert ask(meta.Unlink(in_trash, b"file")) is Code.ACCESS_DENIED
+    assert ask(Restore(in_trash, b"file", common, b"mine", 0)) is Code.ACCESS_DENIED
 
 
 def test_an_access_list_counts_in_snapshots_and_in_the_trash(cluster):
@@ -106,8 +112,29 @@ def test_an_access_list_counts_in_snapshots_and_in_the_trash(cluster):
     cluster.do(meta.Unlink(1, b"file"))
     cluster.do(Reap([file]))
     tables = cluster.state.tables
-    for where in (snapshot, *tables.trash.bins):
-        read = meta.GetContent(inode_in(where.number, file), 0)
+    for number in (inode_in(snapshot.number, file), at(cluster, *hours(cluster), b"file")):
+        read = meta.GetContent(number, 0)
         Rights(tables, Access(8, "other", uid=ANNA + 1)).check(read)
         with pytest.raises(TideError, match="for user 1000"):
             Rights(tables, LAPTOP).check(read)
+
+
+def test_a_guessed_number_in_the_trash_passes_no_closed_directory_and_no_other_volume(cluster):
+    cluster.do(SetTrash(0, 100))
+    volume = cluster.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
+    private = cluster.directory(b"private", mode=0o700)
+    below = cluster.directory(b"below", private)
+    for directory in (1, below):
+        cluster.file(parent=directory)
+        cluster.do(meta.Unlink(directory, b"file"))
+    cluster.do(meta.SetAttributes(private, mode=0o755))
+    (hour,) = hours(cluster)
+    public, hidden = at(cluster, hour, b"file"), at(cluster, hour, b"private", b"below", b"file")
+    paths = PathRights(cluster.state, LAPTOP)
+    assert paths.refusal(public) is paths.refusal(at(cluster, hour, b"private")) is None
+    for number in (hidden, at(cluster, hour, b"private", b"below")):
+        assert paths.refusal(number).code is Code.STALE_HANDLE
+    elsewhere = Rights(cluster.state.tables, Access(8, "other", volume=volume))
+    for number in (public, hour):
+        with pytest.raises(HiddenError):
+            elsewhere.check(meta.GetAttributes(number))
