@@ -71,7 +71,7 @@ class TrashKeeper:
         self._kept_s = kept_s
         self._purged = purged
         self._purged_s = -math.inf
-        self._applied = (0, trio.current_time())
+        self._applied = (0, 0.0)
         """The last applied index that was seen, and since when."""
 
     @property
