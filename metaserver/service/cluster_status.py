@@ -16,6 +16,7 @@ from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
 from ..chunks.placement import ROOM_PARTS
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
+from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
 from . import draining
 from .group_status import GroupView
@@ -66,7 +67,8 @@ class IncidentLog:
 def space(leader: Leader, request: GetSpace) -> Space:
     """See ``GetSpace``. What is in the trash counts as free: it goes as soon as room is needed."""
     tables, trash = leader.state.tables, leader.state.tables.trash
-    volume = leader.state.tables.volumes.without_trash(leader.state.volume_of(request.inode))
+    number = live_inode_for(leader.state, request.inode)
+    volume = tables.volumes.without_trash(leader.state.volume_of(number))
     copies = max(1, leader.state.copies_in(volume.root))
     servers = leader.chunks.servers.all()
     total_bytes = sum(server.total_bytes for server in servers) // copies
@@ -79,7 +81,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
         by_quota = left_bytes <= free_bytes
         free_bytes = min(free_bytes, left_bytes)
     if tables.quotas.limits_in(volume.root) and not request.without_quotas:
-        inode = tables.inodes.require(request.inode)
+        inode = tables.inodes.require(number)
         if inode.kind is not Kind.FILE:
             by_quota = True
         elif (left := free_bytes_of_owners(tables, inode)) is not None and left <= free_bytes:

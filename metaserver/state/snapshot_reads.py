@@ -24,6 +24,7 @@ from ...fs.permissions import WRITE
 from ...fs.snapshot_inodes import (
     DIRECTORY,
     NAME,
+    TRASH,
     inode_in,
     is_in_snapshot,
     is_in_trash,
@@ -37,6 +38,7 @@ from .tables.chunks import NO_CUT
 from .tables.dentries import FIRST_COOKIE, printable
 from .tables.inode import Inode
 from .trash_reads import read_trash
+from .trash_rights import inode_with_acl
 
 M = TypeVar("M", bound=Message)
 Read = Callable[[State, Any], tuple[Message, Buffer]]
@@ -97,6 +99,21 @@ def _reached(state: State, record: SnapshotRecord, number: int) -> Inode:
     if inode is None or not reach.reaches(record, inode):
         raise TideError(Code.STALE_HANDLE, f"inode {number}")
     return inode
+
+
+def live_inode_for(state: State, number: int) -> int:
+    """The inode itself or, for one in a snapshot or in the trash, a live one of the same volume."""
+    if not is_in_snapshot(number):
+        return number
+    view, inode = split(number)
+    if view in (DIRECTORY, TRASH):
+        return inode
+    if not is_in_trash(number):
+        return snapshot_with(state, view).volume
+    found, _ = inode_with_acl(state.tables, number)
+    if found is None:
+        raise TideError(Code.STALE_HANDLE, f"inode {number} is not in the trash")
+    return found.volume
 
 
 def attributes_of(state: State, number: int) -> Attributes:

@@ -53,6 +53,7 @@ def test_a_removed_project_comes_back_by_mv_on_another_mount(make_cluster, throw
 
     found = thrown_away(there, Path("home", "project"), *seen)
     assert look(found) == seen
+    assert os.statvfs(found).f_blocks == os.statvfs(there).f_blocks
     with pytest.raises(OSError, match=r"Read-only|not permitted"):
         (found / "small").write_text("no")
     subprocess.run(["mv", found, there / "home" / "project"], check=True)
