@@ -2,7 +2,7 @@
 
 They connect to a Unix socket beside the mount's status file. Only the user who has mounted can open
 it. The messages are in `fs/messages/mount.py`. Who connects gets answers only; what a command does
-to files it does through the mount, with the rights of its user. ``CreateSnapshot`` is
+to files it does through the mount, with the rights of its user. A request for a snapshot is
 passed on to the leader, which that user can also ask directly.
 """
 
@@ -44,6 +44,7 @@ from ...fs.messages.mount import (
     StartWalk,
     Walk,
 )
+from ...fs.messages.own_snapshots import CreateOwnSnapshot
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
@@ -83,7 +84,8 @@ class Control:
             StartWalk: lambda request: self._walking.start(fetch=request.fetch),
             GetWalk: lambda request: self._walking.progress,
             ListMissing: self._list_missing,
-            CreateSnapshot: clients.own.meta.relay,
+            CreateOwnSnapshot: clients.own.meta.relay,
+            CreateSnapshot: clients.own.meta.relay,  # from the command of release 0.2
         }
 
     async def serve(

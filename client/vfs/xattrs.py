@@ -7,6 +7,7 @@ from ...fs.attributes import MODE_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.limits import XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
 from ...fs.messages.meta import GetXattr, ListXattrs, Node, RemoveXattr, SetXattr
+from ...fs.messages.own_snapshots import REQUEST_XATTR
 from ..cache.attributes import Cached
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -14,6 +15,7 @@ from .directory_modes import DirectoryModes
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .mount_xattrs import MountXattrs
+from .snapshot_xattrs import SnapshotXattrs
 
 
 class ExtendedAttributes:
@@ -26,6 +28,7 @@ class ExtendedAttributes:
         local_changes: LocalChanges,
         mount_xattrs: MountXattrs,
         directory_modes: DirectoryModes,
+        snapshots: SnapshotXattrs,
     ) -> None:
         self._meta = meta
         self._metadata = metadata
@@ -33,10 +36,13 @@ class ExtendedAttributes:
         self._local_changes = local_changes
         self._mount_xattrs = mount_xattrs
         self._directory_modes = directory_modes
+        self._snapshots = snapshots
 
     def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
+        if self._snapshots.has(name):
+            return self._snapshots.get(inode, name)
         cached = self._attributes.trusted(inode)
         if cached is not None:
             value = cached.xattrs.get(name)
@@ -79,6 +85,9 @@ class ExtendedAttributes:
     ) -> MaybeAwaitable[None]:
         if name == MODE_XATTR:
             return self._directory_modes.set(inode, value, flags, uid)
+        if name.startswith(REQUEST_XATTR):
+            self._snapshots.submit(inode, name, value, uid)
+            return None
         self._check_may_change(name)
         if len(name) > XATTR_NAME_MAX_BYTES:
             raise TideError(Code.NO_BUFFER_ROOM, f"an attribute's name of {len(name)} bytes")
@@ -110,7 +119,7 @@ class ExtendedAttributes:
         return self._local_changes.change(inode, RemoveXattr(inode, name), learn)
 
     def _check_may_change(self, name: bytes) -> None:
-        if name in self._mount_xattrs.values:
+        if name in self._mount_xattrs.values or self._snapshots.has(name):
             raise TideError(Code.NOT_PERMITTED, f"{name!r} is told by the mount, and cannot be set")
 
     def _change_of(self, inode: int) -> int:

@@ -10,6 +10,7 @@ import filecmp
 import os
 import stat
 from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -45,20 +46,6 @@ class Restoring:
         self._links: dict[int, Path] = {}
         """By inode, where a file with several names was restored."""
 
-    def check_room(self, differences: list[Difference]) -> None:
-        """Failure when there is no room for all files that must be copied."""
-        wanted = sum(
-            {one.status.st_ino: one.status.st_blocks * 512 for one in differences}.values()
-        )
-        room = os.statvfs(self._target)
-        free = room.f_bavail * room.f_frsize
-        if wanted > free:
-            raise Failure(
-                Exit.LACKING,
-                f"{self._target} needs room for {wanted:,} bytes, and {free:,} are free: delete"
-                " something, or copy single files out of the snapshot",
-            )
-
     def differences(self) -> list[Difference]:
         """What is not as in the snapshot, parents first."""
         found = [*self._compare(Path(), is_there=True)]
@@ -83,7 +70,7 @@ class Restoring:
         """Everything in the snapshot, and whether it is the same. ``is_there``: its directory is
         one in the present, too; it may be a symbolic link by now."""
         then = (self._source / at).lstat()
-        now = _status(self._target / at) if is_there else None
+        now = status_of(self._target / at) if is_there else None
         if now is not None and now.st_ino in self._volumes:
             return
         yield (
@@ -97,24 +84,30 @@ class Restoring:
 
     def _restore(self, one: Difference) -> None:
         source, target = self._source / one.path, self._target / one.path
-        here, mode = _status(target), one.status.st_mode
+        here, mode = status_of(target), one.status.st_mode
         if stat.S_ISDIR(mode):
             if here is None or not stat.S_ISDIR(here.st_mode):
                 if here is not None:
                     target.unlink()
                 target.mkdir(mode=0o700)
+            _make_writable(target)
             return
         if here is not None and stat.S_ISDIR(here.st_mode):
             self._remove(target)
         new = target.with_name(f"{UNFINISHED}{one.status.st_ino}")
         new.unlink(missing_ok=True)
         linked = self._links.get(one.status.st_ino)
-        if linked is not None:
-            os.link(linked, new, follow_symlinks=False)
-        else:
-            _copy(source, new, one.status)
-            self._set_attributes(source, new, one.status)
-        os.replace(new, target)
+        try:
+            if linked is not None:
+                os.link(linked, new, follow_symlinks=False)
+            else:
+                _copy(source, new, one.status)
+                self._set_attributes(source, new, one.status)
+            os.replace(new, target)
+        except OSError as error:
+            with suppress(OSError):
+                new.unlink()
+            raise OSError(error.errno, error.strerror, str(target)) from None
         if one.status.st_nlink > 1:
             self._links[one.status.st_ino] = target
 
@@ -134,24 +127,33 @@ class Restoring:
         if not stat.S_ISDIR(status.st_mode):
             path.unlink()
         elif status.st_ino not in self._volumes:
+            _make_writable(path)
             for name in os.listdir(path):
                 self._remove(path / name)
             if not os.listdir(path):
                 path.rmdir()
 
     def _set_attributes(self, source: Path, target: Path, status: os.stat_result) -> None:
+        """An ordinary user needs write permission for ``user.`` attributes, so the access list
+        and the mode come after these."""
         os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
         if not stat.S_ISLNK(status.st_mode):
-            os.chmod(target, stat.S_IMODE(status.st_mode))
             wanted, there = _xattrs(source), _xattrs(target)
             for name in there.keys() - wanted.keys():
                 os.removexattr(target, name)
-            for name, value in wanted.items():
-                os.setxattr(target, name, value)
+            for name in sorted(wanted, key=lambda name: not name.startswith("user.")):
+                os.setxattr(target, name, wanted[name])
+            os.chmod(target, stat.S_IMODE(status.st_mode))
         os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns), follow_symlinks=False)
 
 
-def _status(path: Path) -> os.stat_result | None:
+def _make_writable(directory: Path) -> None:
+    """Without root, even the owner cannot change the entries of a read-only directory."""
+    if not os.access(directory, os.W_OK | os.X_OK):
+        directory.chmod(stat.S_IMODE(directory.lstat().st_mode) | stat.S_IRWXU)
+
+
+def status_of(path: Path) -> os.stat_result | None:
     try:
         return path.lstat()
     except FileNotFoundError:

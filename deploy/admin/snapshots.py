@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -14,24 +16,43 @@ from ...client.fuse.st_ino import inode_of
 from ...client.mount import status_file
 from ...client.mount.snapshot_xattr import snapshot_shown
 from ...fs.errors import Code, TideError
+from ...fs.limits import NAME_MAX_BYTES
+from ...fs.messages.base import Message, Request
+from ...fs.messages.own_snapshots import (
+    NONCE_BYTES,
+    CreateOwnSnapshot,
+    ListOwnSnapshots,
+    RemoveOwnSnapshot,
+    ScheduleSet,
+    SetOwnSchedule,
+    SnapshotPage,
+)
 from ...fs.messages.snapshots import (
     CreateSnapshot,
     ListSnapshots,
     RemoveSnapshot,
+    Schedule,
     SetSchedule,
     Snapshots,
 )
 from ...fs.messages.volumes import ListVolumes
+from ...fs.permissions import SUPERUSER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
+from ..console import on_one_line
 from ..exits import Exit, Failure
+from . import snapshot_relay
 from .mount_call import call_mount, mount_of
 from .paths import ROOT, shown
+from .snapshot_lists import Listing, without_problem, without_space
 
 if TYPE_CHECKING:
     from .session import Session
 
 T = TypeVar("T")
+R = TypeVar("R", bound=Message)
+
+NAMES_TOLD = 20
 
 
 class Place(NamedTuple):
@@ -41,6 +62,12 @@ class Place(NamedTuple):
     source: str
     inode: int
     mount: mountinfo.Mount | None = None
+
+    @property
+    def is_relayed(self) -> bool:
+        """Whether requests go through the mount, with the identity of the caller. Root and the user
+        who has mounted have the credentials of the mount, and ask the leader themselves."""
+        return self.mount is not None and os.geteuid() not in (SUPERUSER, self.mount.owner)
 
     def ask(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Ask the leader of its cluster."""
@@ -92,13 +119,15 @@ def create(place: Place, name: str) -> None:
     most of the time of the command. If that fails for any reason, the leader is asked from here.
     The nonce makes one snapshot of both requests.
     """
-    request = CreateSnapshot(place.inode, os.fsencode(name), RealRandomness().bytes(16))
+    nonce = RealRandomness().bytes(NONCE_BYTES)
+    request = CreateOwnSnapshot(place.inode, SUPERUSER, _encoded(name), nonce)
     if place.mount is not None and place.mount.owner == os.geteuid():
         with suppress(TideError):
             call_mount(status_file.socket_of(place.mount), request)
             return
+    earlier = CreateSnapshot(place.inode, request.name, nonce)
     try:
-        _create_in_session(place, request)
+        _change(place, request, lambda session: session.ask(earlier))
     except TideError as error:
         if error.code is Code.EXISTS:
             raise Failure(
@@ -107,17 +136,154 @@ def create(place: Place, name: str) -> None:
         raise
 
 
-def _create_in_session(place: Place, request: CreateSnapshot) -> None:
+def listed(place: Place) -> Snapshots:
+    """The snapshots of a directory, the oldest first, and its schedule."""
+    found = with_space(place)
+    schedules = [Schedule(one.directory, one.hourly, one.daily) for one in found.schedules]
+    return Snapshots([one.snapshot for one in found.snapshots], schedules)
+
+
+def with_space(place: Place) -> Listing:
+    """The same, with the space of each snapshot and the problem of the schedule."""
+
+    async def work(session: Session) -> Listing:
+        try:
+            pages = [await session.ask(ListOwnSnapshots(place.inode))]
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            return await without_space(session, place.inode)
+        while pages[-1].after:
+            pages.append(await session.ask(ListOwnSnapshots(place.inode, pages[-1].after)))
+        return _joined(pages)
+
+    if not place.is_relayed:
+        return _ask_about_directory(place, work)
+    pages = [snapshot_relay.page(place.path, 0)]
+    while pages[-1].after:
+        pages.append(snapshot_relay.page(place.path, pages[-1].after))
+    return _joined(pages)
+
+
+def _joined(pages: list[SnapshotPage]) -> Listing:
+    schedule = pages[-1].schedule
+    schedules = [schedule] if schedule.hourly or schedule.daily else []
+    return Listing([one for page in pages for one in page.snapshots], schedules)
+
+
+def other_volumes(place: Place) -> set[int]:
+    """The roots of all volumes, but for the directory itself."""
+    if place.is_relayed:
+        return {*snapshot_relay.volume_roots(place.path)} - {place.inode}
+    found = place.ask(lambda session: session.ask(ListVolumes()))
+    return {volume.root for volume in found.volumes} - {place.inode}
+
+
+def keep(place: Place, hourly: int | None, daily: int | None) -> ScheduleSet:
+    """Change the schedule of a directory; None leaves a number as it is."""
+
+    async def with_earlier_release(session: Session) -> ScheduleSet:
+        found = await session.ask(ListSnapshots(place.inode))
+        before = next(iter(found.schedules), Schedule(place.inode, 0, 0))
+        schedule = Schedule(
+            place.inode,
+            before.hourly if hourly is None else hourly,
+            before.daily if daily is None else daily,
+        )
+        await session.ask(SetSchedule(place.inode, schedule.hourly, schedule.daily))
+        deleted = _deleted_by_earlier_release(schedule, [one.name for one in found.snapshots])
+        return ScheduleSet(without_problem(schedule), deleted, is_pending=False)
+
+    request = SetOwnSchedule(place.inode, SUPERUSER, hourly, daily)
+    return _change(place, request, with_earlier_release)
+
+
+def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
+    """Metaservers of release 0.2 also delete the snapshots of a kind that is not scheduled."""
+    if not (schedule.hourly or schedule.daily):
+        return 0
+    kinds = (rb"hourly-[\d-]{10}T\d\dZ", schedule.hourly), (rb"daily-[\d-]{10}Z", schedule.daily)
+    return sum(
+        max(0, sum(bool(re.fullmatch(pattern, name)) for name in names) - most)
+        for pattern, most in kinds
+    )
+
+
+def remove(place: Place, names: list[str]) -> None:
+    """Remove snapshots. Failure names those that do not exist."""
+    found = [one.name for one in listed(place).snapshots]
+    there = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
+    if missing := [name for name in names if name not in there]:
+        raise Failure(
+            Exit.WRONG,
+            f"{place.path} has no snapshot {', '.join(missing)}; there are:"
+            f" {some([shown(name) for name in found]) or 'none'}",
+        )
+    requests = [RemoveOwnSnapshot(place.inode, SUPERUSER, there[name]) for name in names]
+
+    async def work(session: Session) -> None:
+        for request in requests:
+            earlier = partial(session.ask, RemoveSnapshot(place.inode, request.name))
+            await _ask_or(session, request, earlier)
+
+    with _as_owner(place):
+        if place.is_relayed:
+            for request in requests:
+                snapshot_relay.change(place.path, request)
+        else:
+            place.ask(work)
+
+
+def some(names: list[str]) -> str:
+    """The first names of a list, for a message."""
+    more = f" and {len(names) - NAMES_TOLD:,} more" if len(names) > NAMES_TOLD else ""
+    return ", ".join(map(on_one_line, names[:NAMES_TOLD])) + more
+
+
+def check_owner(place: Place) -> None:
+    """Failure if the leader would refuse changes: for commands that prepare them at length."""
+    if place.is_relayed and place.path.stat().st_uid != os.geteuid():
+        raise _not_owner(place)
+
+
+def _encoded(name: str) -> bytes:
+    encoded = os.fsencode(name)
+    if len(encoded) > NAME_MAX_BYTES:
+        raise Failure(Exit.WRONG, f"the name of a snapshot has at most {NAME_MAX_BYTES} bytes")
+    return encoded
+
+
+def _change(place: Place, request: Request[R], earlier: Callable[[Session], Awaitable[R]]) -> R:
+    """``earlier``: the same change for metaservers of release 0.2."""
+    with _as_owner(place):
+        if place.is_relayed:
+            return snapshot_relay.change(place.path, request)
+        return _ask_about_directory(
+            place, lambda session: _ask_or(session, request, partial(earlier, session))
+        )
+
+
+async def _ask_or(session: Session, request: Request[R], earlier: Callable[[], Awaitable[R]]) -> R:
     try:
-        place.ask(lambda session: session.ask(request))
+        return await session.ask(request)
+    except TideError as error:
+        if error.code is not Code.UNKNOWN_METHOD:
+            raise
+    return await earlier()
+
+
+def _ask_about_directory(place: Place, work: Callable[[Session], Awaitable[T]]) -> T:
+    try:
+        return place.ask(work)
     except TideError as error:
         if error.code is not Code.STALE_HANDLE or place.mount is None:
             raise
-        _sync(place.path)  # the servers do not know it yet
-        place.ask(lambda session: session.ask(request))
+    sync(place.path)  # the servers do not know it yet
+    return place.ask(work)
 
 
-def _sync(directory: Path) -> None:
+def sync(directory: Path) -> None:
+    """Return when the servers have the changes of a directory."""
     opened = os.open(directory, os.O_DIRECTORY)
     try:
         os.fsync(opened)
@@ -125,40 +291,19 @@ def _sync(directory: Path) -> None:
         os.close(opened)
 
 
-def listed(place: Place) -> Snapshots:
-    """The snapshots of a directory, the oldest first, and its schedule."""
-    return place.ask(lambda session: session.ask(ListSnapshots(place.inode)))
+@contextmanager
+def _as_owner(place: Place) -> Iterator[None]:
+    try:
+        yield
+    except TideError as error:
+        if error.code is Code.NOT_PERMITTED:
+            raise _not_owner(place) from None
+        raise
 
 
-def other_volumes(place: Place) -> set[int]:
-    """The roots of all volumes, but for the directory itself."""
-    found = place.ask(lambda session: session.ask(ListVolumes()))
-    return {volume.root for volume in found.volumes} - {place.inode}
-
-
-def kept(found: Snapshots) -> tuple[int, int]:
-    """How many hourly and daily snapshots of one directory are kept."""
-    return next(((one.hourly, one.daily) for one in found.schedules), (0, 0))
-
-
-def keep(place: Place, hourly: int, daily: int) -> None:
-    """Set the schedule of a directory."""
-    place.ask(lambda session: session.ask(SetSchedule(place.inode, hourly, daily)))
-
-
-def remove(place: Place, names: list[str]) -> None:
-    """Remove snapshots. Failure names those that do not exist."""
-    there = {shown(one.name) for one in listed(place).snapshots}
-    missing = [name for name in names if name not in there]
-    if missing:
-        raise Failure(
-            Exit.WRONG,
-            f"{place.path} has no snapshot {', '.join(missing)}; there are:"
-            f" {', '.join(sorted(there)) or 'none'}",
-        )
-
-    async def work(session: Session) -> None:
-        for name in names:
-            await session.ask(RemoveSnapshot(place.inode, os.fsencode(name)))
-
-    place.ask(work)
+def _not_owner(place: Place) -> Failure:
+    return Failure(
+        Exit.LACKING,
+        f"{place.path} belongs to another user: only its owner and the administrator of the cluster"
+        " can change or restore its snapshots",
+    )

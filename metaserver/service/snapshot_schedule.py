@@ -1,58 +1,81 @@
-"""Snapshots on a schedule: which to make, and which to remove. The decision is pure.
+"""Runs the snapshot schedules, and reports those that cannot run.
 
-The name of such a snapshot says when it was made, in UTC: ``hourly-2026-12-22T17Z``. So a leader
-needs to remember nothing. While no leader is there none are made, and nothing is made up for.
+`snapshot_retention.py` decides what a schedule creates and deletes.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
-from datetime import UTC, datetime
-from typing import NamedTuple
+from collections.abc import Iterator
+from itertools import islice
 
 import trio
 
+from ...fs.codec import unpack
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
+from ...fs.messages.own_snapshots import ScheduleState
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, Schedule, SetSchedule
 from ...fs.ports.clock import Clock
 from ..replication.driver import Driver
 from ..sessions.coherence import Coherence
 from ..sessions.counted_marks import NO_SESSION
+from ..state import keys
+from ..state.history import SnapshotRecord
 from ..state.machine import State
+from .snapshot_retention import due, expired
 from .snapshots import SnapshotMaker
 
 LOOK_AGAIN_S = 30
+STALLED_AFTER_S = 30
+"""A run that takes longer is a problem."""
+SCHEDULES_AT_ONCE = 500
+PROBLEMS_TOLD = 10
+"""In the status. One more sentence has the number of the others."""
+PATH_DEPTH_MAX = 100
+
+_REMEDIES = {
+    Code.NO_SPACE: "`tidefs snapshot list SOURCE` shows all snapshots and their space",
+    Code.UNAVAILABLE: "start the chunkservers that are down, or wait until they answer",
+    Code.NOT_SUPPORTED: "upgrade all servers",
+}
+_OTHER_REMEDY = "see the log of the leader, or end the schedule with `tidefs snapshot keep`"
 
 log = logging.getLogger(__name__)
 
 
-class Due(NamedTuple):
-    """The names of snapshots to make, and to remove."""
-
-    made: list[bytes]
-    removed: list[bytes]
+def snapshots_of(state: State, directory: int) -> list[SnapshotRecord]:
+    """The snapshots of one directory, the oldest first."""
+    return [one for one in state.tables.history.snapshots if one.directory == directory]
 
 
-def due(schedule: Schedule, names: Collection[bytes], wall_ns: int) -> Due:
-    """What is to be done for a directory that has snapshots with these names."""
-    now = datetime.fromtimestamp(wall_ns // 10**9, UTC)
-    found = Due([], [])
-    for prefix, form, most in (
-        (b"hourly-", "%Y-%m-%dT%HZ", schedule.hourly),
-        (b"daily-", "%Y-%m-%dZ", schedule.daily),
-    ):
-        there = sorted(name for name in names if name.startswith(prefix))
-        newest = prefix + now.strftime(form).encode()
-        if most and (not there or newest > there[-1]):  # the clock may have been set back
-            found.made.append(newest)
-            there.append(newest)
-        found.removed.extend(there[: max(0, len(there) - most)])
-    return found
+def scheduled_names(state: State, directory: int) -> list[bytes]:
+    """The snapshots that a schedule has created: these have their name as nonce."""
+    return [one.name for one in snapshots_of(state, directory) if one.nonce == one.name]
+
+
+def schedule_of(state: State, directory: int) -> Schedule:
+    """The schedule of a directory; without one, both numbers are 0."""
+    packed = state.tables.kv.get(keys.numbered(keys.SCHEDULE, directory))
+    return Schedule(directory, *((0, 0) if packed is None else unpack(packed)))
+
+
+def scheduled_after(state: State, directory: int) -> list[int]:
+    """The next directories that have a schedule."""
+    found = state.tables.kv.scan(keys.SCHEDULE, keys.numbered(keys.SCHEDULE, directory))
+    return [keys.last_number(key) for key, _ in islice(found, SCHEDULES_AT_ONCE)]
+
+
+def all_scheduled(state: State) -> Iterator[int]:
+    """All directories that have a schedule. The state may change between two of them."""
+    last = 0
+    while directories := scheduled_after(state, last):
+        yield from directories
+        last = directories[-1]
 
 
 class SnapshotKeeper:
-    """Keeps to all schedules, under one leader."""
+    """Runs all schedules under one leader, one at a time."""
 
     def __init__(
         self,
@@ -67,45 +90,147 @@ class SnapshotKeeper:
         self._clock = clock
         self._coherence = coherence
         self._maker = maker
-        self._changed = trio.Event()
+        self._wake = trio.Event()
+        self._changed: dict[int, trio.Event] = {}
+        """Directories whose schedule runs before all others, and the end of that run."""
+        self._failures: dict[int, str] = {}
+        self._running: tuple[int, float] | None = None
+        """The directory whose schedule runs, and since when."""
 
-    def schedule_changed(self) -> None:
-        """There is a new schedule, or one has ended."""
-        self._changed.set()
+    def schedule_changed(self, directory: int) -> trio.Event:
+        """Run the schedule of a directory soon. The event is set when that run has ended."""
+        self._wake.set()
+        return self._changed.setdefault(directory, trio.Event())
+
+    def deletes(self, schedule: Schedule) -> int:
+        """How many snapshots a run of this schedule would delete now."""
+        names = scheduled_names(self._state, schedule.directory)
+        return len(due(schedule, names, self._clock.wall_ns()).removed)
 
     async def run(self) -> None:
         """For ever."""
         while True:
-            changed = self._changed = trio.Event()
-            for schedule in self._state.schedules():
-                try:
-                    await self._keep(schedule)
-                except TideError as error:
-                    if error.code is Code.NOT_LEADER:
-                        raise
-                    log.warning("snapshots of directory %d: %s", schedule.directory, error)
-            with trio.move_on_after(LOOK_AGAIN_S):
-                await changed.wait()
+            for directory in all_scheduled(self._state):
+                await self._run_changed()
+                await self._run(directory)
+            deadline = trio.current_time() + LOOK_AGAIN_S
+            while trio.current_time() < deadline:
+                self._wake = trio.Event()
+                await self._run_changed()
+                with trio.move_on_at(deadline):
+                    await self._wake.wait()
 
-    async def _keep(self, schedule: Schedule) -> None:
-        directory = schedule.directory
-        if self._state.tables.inodes.get(directory) is None:
+    async def _run_changed(self) -> None:
+        for directory in list(self._changed):
+            ended = self._changed.pop(directory)
+            await self._run(directory)
+            ended.set()
+
+    async def _run(self, directory: int) -> None:
+        await trio.lowlevel.checkpoint()
+        self._running = directory, trio.current_time()
+        try:
+            await self._keep(directory)
+        except TideError as error:
+            if error.code is Code.NOT_LEADER:
+                raise
+            failure = f"{error.detail or error}; {_REMEDIES.get(error.code, _OTHER_REMEDY)}"
+            if self._failures.get(directory) != failure:
+                log.warning("the snapshot schedule of directory %d failed: %s", directory, error)
+            self._failures[directory] = failure
+        else:
+            self._failures.pop(directory, None)
+        finally:
+            self._running = None
+
+    async def _keep(self, directory: int) -> None:
+        state, wall_ns = self._state, self._clock.wall_ns()
+        schedule, inode = schedule_of(state, directory), state.tables.inodes.get(directory)
+        if not (schedule.hourly or schedule.daily):
+            return
+        if inode is None or not inode.links:
             await self._driver.perform(SetSchedule(directory, 0, 0))
             return
-        # Those of a schedule have their name as nonce. What people have made is theirs.
-        made = [one for one in self._state.tables.history.snapshots if one.nonce == one.name]
-        names = {one.name for one in made if one.directory == directory}
-        found = due(schedule, names, self._clock.wall_ns())
+        found = due(schedule, scheduled_names(state, directory), wall_ns)
+        failure = None
         for name in found.made:
-            await self._maker.create(CreateSnapshot(directory, name, name))
-        for name in found.removed:
-            await self._remove(RemoveSnapshot(directory, name))
+            try:
+                await self._maker.create(CreateSnapshot(directory, name, name))
+            except TideError as error:
+                if error.code is not Code.EXISTS:  # else a user has taken this period's name
+                    failure = error
+                    break
+        if found.removed:
+            # Only a snapshot that exists replaces an older one, and the schedule may have changed.
+            schedule = schedule_of(state, directory)
+            for name in expired(schedule, scheduled_names(state, directory), wall_ns):
+                await self.remove(directory, name)
+        if failure is not None:
+            raise failure
 
-    async def _remove(self, change: RemoveSnapshot) -> None:
+    async def remove(self, directory: int, name: bytes) -> None:
+        """Remove a snapshot, if it exists."""
+        if all(one.name != name for one in snapshots_of(self._state, directory)):
+            return
+        change = RemoveSnapshot(directory, name)
         pending = self._coherence.begin(NO_SESSION, change)
         try:
             await self._coherence.wait_free(pending)
             self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
             await self._driver.perform(change)
+        except TideError as error:
+            if error.code is not Code.NO_ENTRY:
+                raise
         finally:
             self._coherence.end(pending)
+
+    # --- problems
+
+    def state_of(self, directory: int) -> ScheduleState:
+        """The schedule of a directory, with its problem."""
+        schedule = schedule_of(self._state, directory)
+        problem = self._stalled().get(directory) or self._failures.get(directory, "")
+        is_scheduled = schedule.hourly or schedule.daily
+        return ScheduleState(
+            directory, schedule.hourly, schedule.daily, problem if is_scheduled else ""
+        )
+
+    def problems(self, *, with_paths: bool) -> list[str]:
+        """For the status. A machine with limited access is told no paths."""
+        stalled = self._stalled()
+        failures = {**stalled, **self._failures, **stalled}
+        problems = [
+            f"the snapshot schedule of {self._path(directory)} cannot run: {failure}"
+            for directory, failure in islice(failures.items(), PROBLEMS_TOLD if with_paths else 0)
+        ]
+        if len(failures) > len(problems):
+            problems.append(
+                f"snapshot schedules that cannot run: {len(failures):,} in all;"
+                " `tidefs snapshot list` shows each cause"
+            )
+        return problems
+
+    def _stalled(self) -> dict[int, str]:
+        if self._running is None:
+            return {}
+        directory, since = self._running
+        waited_s = trio.current_time() - since
+        if waited_s < STALLED_AFTER_S:
+            return {}
+        return {
+            directory: f"it has waited {waited_s:.0f} s for chunkservers or mounts, and all other"
+            " schedules wait for it; start the chunkservers that are down, and end mounts that hang"
+        }
+
+    def _path(self, directory: int) -> str:
+        """Before the migration there are no back references, and only the inode is known."""
+        names: list[bytes] = []
+        inode = directory
+        while inode != ROOT:
+            link = next(self._state.tables.back_references.of(inode), None)
+            if link is None or len(names) == PATH_DEPTH_MAX:
+                return f"the directory with inode {directory}"
+            names.append(link.name)
+            inode = link.directory
+        path = (b"/" + b"/".join(reversed(names))).decode(errors="backslashreplace")
+        return path if path.isprintable() else ascii(path)

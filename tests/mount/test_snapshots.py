@@ -142,7 +142,7 @@ def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
     (team / "old").write_bytes(bytes([1]) * 2 * MIB)
     snapshot("create", team, "first")
     (team / "old").rename(team / "new")
-    assert "needs room" in snapshot("restore", team, "first", check=False).stderr
+    assert "needs space" in snapshot("restore", team, "first", check=False).stderr
     assert os.listdir(team) == ["new"]
 
 

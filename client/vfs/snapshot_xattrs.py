@@ -1,0 +1,130 @@
+"""Relays ``tidefs snapshot`` to the leader, for users who can reach only the mount.
+
+The kernel names the directory and the caller, so a command can forge neither. The attributes are
+neither stored nor listed, and each value is a ``Relayed``.
+
+    user.tidefs.snapshots.AFTER    a page of the directory's snapshots
+    user.tidefs.volumes            the roots of all volumes
+    system.tidefs.snapshots.TOKEN  set: submit a change; get: send it, and return the reply
+
+The kernel lets only those get a ``user.`` attribute who may read the directory. It checks nothing
+for ``system.``, so an owner needs no write permission; the leader compares caller and owner.
+
+A change takes two calls, because setxattr(2) returns no reply and holds the directory's lock, which
+the recalls for a snapshot need. TOKEN is a secret that the command chooses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from typing import Any, get_args
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.codec import convert, pack, unpack
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Message, Request
+from ...fs.messages.own_snapshots import (
+    LIST_XATTR,
+    REQUEST_XATTR,
+    VOLUMES_XATTR,
+    ListOwnSnapshots,
+    OwnerChange,
+    Relayed,
+    VolumeRoots,
+)
+from ...fs.messages.volumes import ListVolumes, Volumes
+from ..servers.interface import MetaServers
+from .local_servers import LocalServers
+
+TIMEOUT_S = 30
+REQUEST_MAX_BYTES = 1_024
+SUBMITTED_PER_USER_MAX = 128
+SUBMITTED_MAX = 4_096
+"""Beyond these numbers the oldest submitted change is forgotten."""
+
+_PREFIXES = (REQUEST_XATTR, LIST_XATTR)
+_CHANGES = {kind.METHOD: kind for kind in get_args(OwnerChange)}
+_DIGITS_MAX = 18
+
+
+@dataclass
+class _Submitted:
+    """``reply`` is kept, because a caller with too small a buffer asks again."""
+
+    request: OwnerChange
+    reply: bytes | None = None
+
+
+class SnapshotXattrs:
+    """Those of one vfs."""
+
+    def __init__(self, meta: MetaServers, local: LocalServers | None) -> None:
+        self._meta = meta
+        self._local = local
+        self._submitted: dict[tuple[int, bytes], _Submitted] = {}
+
+    @staticmethod
+    def has(name: bytes) -> bool:
+        """Whether the name is one of these attributes."""
+        return name.startswith(_PREFIXES) or name == VOLUMES_XATTR
+
+    def submit(self, inode: int, name: bytes, value: bytes, uid: int) -> None:
+        """Remember a change of the user ``uid``. ``value``: its method and fields."""
+        request = replace(_parsed(value), inode=inode, uid=uid)
+        own = [key for key, one in self._submitted.items() if one.request.uid == uid]
+        if len(own) >= SUBMITTED_PER_USER_MAX:
+            del self._submitted[own[0]]
+        elif len(self._submitted) >= SUBMITTED_MAX:
+            del self._submitted[next(iter(self._submitted))]
+        self._submitted[inode, name] = _Submitted(request)
+
+    def get(self, inode: int, name: bytes) -> Awaitable[bytes]:
+        """The value of an attribute."""
+        if name == VOLUMES_XATTR:
+            return self._relay(ListVolumes())
+        if name.startswith(REQUEST_XATTR):
+            return self._send(self._submitted.get((inode, name)))
+        after = name.removeprefix(LIST_XATTR)
+        if not after.isdigit() or len(after) > _DIGITS_MAX:
+            raise TideError(Code.NO_ATTRIBUTE, f"{name!r} of inode {inode}")
+        return self._relay(ListOwnSnapshots(inode, int(after)))
+
+    async def _send(self, submitted: _Submitted | None) -> bytes:
+        if submitted is None:
+            return pack(Relayed(b"", Code.BUSY, "the mount has too many requests: try again"))
+        if submitted.reply is None:
+            submitted.reply = await self._relay(submitted.request)
+        return submitted.reply
+
+    async def _relay(self, request: Request[Any]) -> bytes:
+        try:
+            reply = await self._call(request)
+        except TideError as error:
+            return pack(Relayed(b"", error.code, error.detail))
+        if isinstance(reply, Volumes):
+            reply = VolumeRoots([one.root for one in reply.volumes])
+        return pack(Relayed(pack(reply)))
+
+    async def _call(self, request: Request[Any]) -> Message:
+        if self._local is not None and self._local.emulates:
+            raise TideError(Code.UNAVAILABLE, "the mount works without servers: reconnect it first")
+        with trio.move_on_after(TIMEOUT_S):
+            reply: Message = await self._meta.call(request)
+            return reply
+        raise TideError(
+            Code.TIMED_OUT,
+            f"the servers have not completed the request within {TIMEOUT_S} s, and may do so later:"
+            " ask the administrator to look at `tidefs status`",
+        )
+
+
+def _parsed(value: bytes) -> OwnerChange:
+    if len(value) <= REQUEST_MAX_BYTES:
+        match unpack(value):
+            case [int(method), fields] if method in _CHANGES:
+                request: OwnerChange = convert(_CHANGES[method], fields)
+                return request
+    raise TideError(Code.INVALID, "the value is not a request about snapshots")

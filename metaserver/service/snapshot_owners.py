@@ -1,0 +1,204 @@
+"""Answers the owners of directories (`fs/messages/own_snapshots.py`), within their limits."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import ANY_USER, Access
+from ...fs.messages.base import Done
+from ...fs.messages.own_snapshots import (
+    NONCE_BYTES,
+    SNAPSHOTS_PER_USER_MAX,
+    SNAPSHOTS_PER_VOLUME_MAX,
+    CreateOwnSnapshot,
+    ListedSnapshot,
+    ListOwnSnapshots,
+    ListSchedules,
+    OwnerChange,
+    RemoveOwnSnapshot,
+    SchedulePage,
+    ScheduleSet,
+    SetOwnSchedule,
+    SnapshotPage,
+)
+from ...fs.messages.snapshots import CreateSnapshot, Schedule, SetSchedule
+from ...fs.permissions import SUPERUSER
+from ...fs.snapshot_inodes import is_in_snapshot
+from ..state import keys
+from ..state.operations.snapshots import described
+from ..state.read_requests import Answer
+from ..state.tables.inode import Inode
+from .leader import Leader
+from .snapshot_retention import DAILY, HOURLY
+from .snapshot_schedule import (
+    all_scheduled,
+    schedule_of,
+    scheduled_after,
+    scheduled_names,
+    snapshots_of,
+)
+
+FIRST_RUN_TIMEOUT_S = 6
+"""``SetOwnSchedule`` waits so long for the first run: less than the timeout of a call."""
+LISTED_AT_ONCE = 150
+"""With the longest names, so many snapshots fit into an extended attribute."""
+COUNTED_AT_ONCE = 200
+
+
+class SnapshotOwners:
+    """That of one leader."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._state = leader.state
+        self._driver = leader.driver
+        self._maker = leader.snapshots
+        self._keeper = leader.snapshot_keeper
+        self._counting = trio.Lock()
+        """Held from the check of a limit to the change, so that requests cannot pass together."""
+        self._scheduling = trio.Lock()
+        """Held from reading a schedule to replacing it."""
+
+    async def change(self, request: OwnerChange, access: Access | None) -> Answer:
+        """``access``: the limits of the sender, which were checked already."""
+        self._owned(request)
+        if isinstance(request, CreateOwnSnapshot):
+            return await self._create(request, access)
+        if isinstance(request, RemoveOwnSnapshot):
+            await self._keeper.remove(request.inode, request.name)
+            return Answer(Done())
+        return await self._schedule(request, access)
+
+    async def _create(self, request: CreateOwnSnapshot, access: Access | None) -> Answer:
+        if len(request.nonce) != NONCE_BYTES or request.nonce == request.name:
+            raise TideError(Code.INVALID, f"a nonce consists of {NONCE_BYTES} random bytes")
+
+        def added() -> int:  # a repetition adds nothing
+            return all(one.name != request.name for one in snapshots_of(self._state, request.inode))
+
+        async with self._within_limits(request, access, added):
+            change = CreateSnapshot(request.inode, request.name, request.nonce)
+            return Answer(await self._maker.create(change))
+
+    async def _schedule(self, request: SetOwnSchedule, access: Access | None) -> Answer:
+        directory = request.inode
+
+        def wanted() -> Schedule:
+            before = schedule_of(self._state, directory)
+            hourly = before.hourly if request.hourly is None else request.hourly
+            daily = before.daily if request.daily is None else request.daily
+            return Schedule(directory, hourly, daily)
+
+        def added() -> int:
+            return self._count(wanted()) - self._count(schedule_of(self._state, directory))
+
+        async with self._within_limits(request, access, added), self._scheduling:
+            schedule = wanted()
+            change = SetSchedule(directory, schedule.hourly, schedule.daily)
+            self._state.precheck(change)
+            deleted = self._keeper.deletes(schedule)
+            await self._driver.perform(change)
+        ended = self._keeper.schedule_changed(directory)
+        is_scheduled = bool(schedule.hourly or schedule.daily)
+        with trio.move_on_after(FIRST_RUN_TIMEOUT_S if is_scheduled else 0):
+            await ended.wait()
+        is_pending = is_scheduled and not ended.is_set()
+        return Answer(ScheduleSet(self._keeper.state_of(directory), deleted, is_pending))
+
+    def list_snapshots(self, request: ListOwnSnapshots) -> Answer:
+        """See the request."""
+        self._directory(request.inode)
+        found = snapshots_of(self._state, request.inode)
+        later = [one for one in found if one.epoch > request.after]
+        page = later[:LISTED_AT_ONCE]
+        listed = [ListedSnapshot(described(one), None) for one in page]
+        after = page[-1].epoch if len(later) > len(page) else 0
+        return Answer(SnapshotPage(listed, self._keeper.state_of(request.inode), after))
+
+    def list_schedules(self, request: ListSchedules) -> Answer:
+        """See the request."""
+        if not 0 <= request.after <= keys.NUMBER_MAX:
+            raise TideError(Code.INVALID, f"{request.after} is not the number of a directory")
+        directories = scheduled_after(self._state, request.after)
+        return Answer(SchedulePage([self._keeper.state_of(one) for one in directories]))
+
+    # --- permission and limits
+
+    def _directory(self, inode: int) -> Inode:
+        if is_in_snapshot(inode):
+            raise TideError(Code.INVALID, "a directory in a snapshot or the trash has no snapshots")
+        return self._state.tables.inodes.directory(inode)
+
+    def _owned(self, request: OwnerChange) -> Inode:
+        directory = self._directory(request.inode)
+        if request.uid not in (SUPERUSER, directory.uid):
+            raise TideError(Code.NOT_PERMITTED, f"inode {request.inode}, for user {request.uid}")
+        return directory
+
+    @asynccontextmanager
+    async def _within_limits(
+        self, request: OwnerChange, access: Access | None, added: Callable[[], int]
+    ) -> AsyncIterator[None]:
+        """OVER_QUOTA if the sender may not add so many snapshots. The root of a machine without
+        limits may add any number."""
+        if access is None and request.uid == SUPERUSER:
+            yield
+            return
+        async with self._counting:
+            directory = self._owned(request)
+            is_root = access is not None and access.uid in (ANY_USER, SUPERUSER)
+            if is_root:  # it can give directories to any number of users
+                await self._check_limit(
+                    added(),
+                    lambda one: one.volume == directory.volume,
+                    SNAPSHOTS_PER_VOLUME_MAX,
+                    "this volume",
+                )
+            if not is_root or request.uid != SUPERUSER:
+                await self._check_limit(
+                    added(),
+                    lambda one: one.uid == directory.uid,
+                    SNAPSHOTS_PER_USER_MAX,
+                    f"user {directory.uid}",
+                )
+            yield
+
+    async def _check_limit(
+        self, added: int, is_counted: Callable[[Inode], bool], most: int, whose: str
+    ) -> None:
+        if added <= 0:
+            return
+        directories = set(self._state.tables.history.directories)
+        for at, number in enumerate(all_scheduled(self._state)):
+            directories.add(number)
+            await _pause(at)
+        used = 0
+        for at, number in enumerate(directories):
+            inode = self._state.tables.inodes.get(number)
+            if inode is not None and is_counted(inode):
+                used += self._count(schedule_of(self._state, number))
+            await _pause(at)
+        if used + added > most:
+            raise TideError(
+                Code.OVER_QUOTA,
+                f"the directories of {whose} have {used:,} snapshots, counting those that schedules"
+                f" will keep, and {added:,} more would exceed the limit of {most:,}: remove"
+                " snapshots, shorten a schedule, or ask the administrator of the cluster",
+            )
+
+    def _count(self, schedule: Schedule) -> int:
+        """The snapshots of a directory, and those that this schedule of it will add."""
+        names = scheduled_names(self._state, schedule.directory)
+        missing = (
+            max(0, most - sum(name.startswith(kind) for name in names))
+            for kind, most in ((HOURLY, schedule.hourly), (DAILY, schedule.daily))
+        )
+        return len(snapshots_of(self._state, schedule.directory)) + sum(missing)
+
+
+async def _pause(counted: int) -> None:
+    if counted % COUNTED_AT_ONCE == COUNTED_AT_ONCE - 1:
+        await trio.lowlevel.checkpoint()
