@@ -39,6 +39,7 @@ from .privileges import Privileges
 from .promises import Promises
 from .recalls import Recalls
 from .session_locks import SessionLocks
+from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
 from .xattrs import ExtendedAttributes
 
@@ -196,6 +197,7 @@ class Core:
             self.local_changes,
             mount_xattrs,
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
+            SnapshotXattrs(meta, environment.local),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)
         self.directories = Directories(

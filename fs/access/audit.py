@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from ..messages import access, check, chunkservers, raft, snapshots, volumes
+from ..messages import access, check, chunkservers, own_snapshots, raft, snapshots, volumes
 from ..messages.base import Request
 from ..ports.clock import Clock
 from ..rpc.peer import Peer
@@ -26,6 +26,8 @@ ACTS = frozenset(
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.SetSchedule),
         snapshots.SetTrash,
+        *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
+        own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),

@@ -16,6 +16,7 @@ from ..messages import (
     meta,
     modlog,
     names,
+    own_snapshots,
     promises,
     quotas,
     raft,
@@ -45,6 +46,8 @@ OF_ALL_CLIENTS = frozenset(
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
         *(volumes.ListVolumes, raft.GetMember, tree_size.GetTreeSize),
+        *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
+        *(own_snapshots.SetOwnSchedule, own_snapshots.ListOwnSnapshots),
     }
 )
 
@@ -59,6 +62,7 @@ OF_THE_UNLIMITED = frozenset(
         snapshot_usage.ListSnapshotUsage,
         *(check.CheckCopies, check.ReadCopies, check.ListDamage),
         *(check.CheckState, check.RepairState),
+        own_snapshots.ListSchedules,
         access.Identify,
         *(chunkservers.ListChunkservers, chunkservers.DrainChunkservers),
         chunkservers.ForgetChunkservers,

@@ -2,7 +2,7 @@
 
 The process listens on a Unix socket beside its status file (`client/mount/control.py`). In the
 handshake both sides are clients. All paths are within the mount, and begin with ``/``. The process
-also takes ``CreateSnapshot``, and passes it on to the leader.
+also takes requests for a snapshot, and passes them on to the leader.
 
 Long lists come in parts. A request names the last number that is known, 0 at first, and the reply
 has what follows. ``end``: that was all.

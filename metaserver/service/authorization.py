@@ -16,6 +16,7 @@ from ...fs.messages import locks, meta, modlog, promises, volumes
 from ...fs.messages.access import ANY_USER, OWNER, Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.hello import CLIENT
+from ...fs.messages.own_snapshots import OwnerChange
 from ...fs.rpc.peer import Mutation, Peer
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..sessions.session_manager import SessionManager
@@ -170,6 +171,8 @@ def _changes(request: Request[Any]) -> bool:
         return request.write
     if isinstance(request, locks.Unlock | locks.Withdraw):
         return False
+    if isinstance(request, OwnerChange):
+        return True
     return isinstance(
         request, meta.Change | promises.Claim | promises.ClaimFree | meta.ReportFailure
     )

@@ -92,8 +92,8 @@ def space(leader: Leader, request: GetSpace) -> Space:
     return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
 
 
-def status(leader: Leader, view: MemberView, incidents: IncidentLog) -> Status:
-    """For `tidefs status`."""
+def status(leader: Leader, view: MemberView, incidents: IncidentLog, *, limited: bool) -> Status:
+    """For `tidefs status`. ``limited``: the access of the machine that asks is limited."""
     totals, trash = leader.state.totals, leader.state.tables.trash
     return Status(
         cluster=totals.cluster,
@@ -106,7 +106,8 @@ def status(leader: Leader, view: MemberView, incidents: IncidentLog) -> Status:
         chunks=totals.chunks,
         chunks_missing_copies=leader.maintenance.summary.chunks,
         servers=_members(leader, view) + _servers(leader),
-        problems=_problems(leader, view, incidents),
+        problems=_problems(leader, view, incidents)
+        + leader.snapshot_keeper.problems(with_paths=not limited),
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,
         notes=list(_notes(leader, view)),

@@ -271,7 +271,7 @@ class Mutations:
         elif isinstance(request, RemoveVolume):
             self._volume_remover.volume_removed()
         elif isinstance(request, SetSchedule):
-            self._snapshot_keeper.schedule_changed()
+            self._snapshot_keeper.schedule_changed(request.directory)
         for step in _steps(request, reply):
             if isinstance(step, Publish):
                 self._chunks.published(step.inode)

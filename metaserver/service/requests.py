@@ -16,7 +16,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONFIRMED_MAX, CONTENTS_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
-from ...fs.messages import meta
+from ...fs.messages import meta, own_snapshots
 from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.check import CheckCopies, Damages, ListDamage, ReadCopies
 from ...fs.messages.chunkservers import (
@@ -45,6 +45,7 @@ from .compound import Execution, parse
 from .leader import Leader
 from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
+from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .write_only import WriteOnlyFiles
 
@@ -88,10 +89,16 @@ class Service:
         self._resuming: dict[Peer, meta.ResumeSession] = {}
         """The parts so far of a ResumeSession that comes in several."""
         administration = ChunkserverAdministration(leader)
+        self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
             meta.Open: self._open,
             CreateSnapshot: self._create_snapshot,
+            own_snapshots.CreateOwnSnapshot: self._change_as_owner,
+            own_snapshots.RemoveOwnSnapshot: self._change_as_owner,
+            own_snapshots.SetOwnSchedule: self._change_as_owner,
+            own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
+            own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
             meta.Release: self._release,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
@@ -265,6 +272,9 @@ class Service:
         """It is recognized by its nonce when it is repeated."""
         return Answer(await self._leader.snapshots.create(request))
 
+    def _change_as_owner(self, request: own_snapshots.OwnerChange, caller: Caller) -> Answered:
+        return self._owners.change(request, self._authorization.limits(caller.peer))
+
     # --- open files, layouts, status ---------------------------------------------------------
 
     def _open(self, request: meta.Open, caller: Caller) -> Answered:
@@ -318,7 +328,8 @@ class Service:
         return self._layouts.report_failure(request, session, limited=limited)
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
-        return Answer(status(self._leader, self._view, self._incidents))
+        limited = self._authorization.limits(caller.peer) is not None
+        return Answer(status(self._leader, self._view, self._incidents, limited=limited))
 
     async def _read_copies(self, request: ReadCopies, caller: Caller) -> Answer:
         asked = chunk_messages.ReadAll(request.after, request.only)

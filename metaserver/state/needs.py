@@ -8,7 +8,17 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from ...fs.acl import NAMES as ACLS
-from ...fs.messages import locks, meta, modlog, promises, raft, trash, tree_size, volumes
+from ...fs.messages import (
+    locks,
+    meta,
+    modlog,
+    own_snapshots,
+    promises,
+    raft,
+    trash,
+    tree_size,
+    volumes,
+)
 from ...fs.messages.base import Request
 
 
@@ -161,6 +171,10 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     promises.Confirm: _of_inodes(Need.KNOW),
     promises.GetContents: _of_inodes(Need.READ),
     tree_size.GetTreeSize: _of_inode(Need.READ),
+    own_snapshots.CreateOwnSnapshot: _of_inode(Need.OWN),
+    own_snapshots.RemoveOwnSnapshot: _of_inode(Need.OWN),
+    own_snapshots.SetOwnSchedule: _of_inode(Need.OWN),
+    own_snapshots.ListOwnSnapshots: _of_inode(Need.READ),
     volumes.ListVolumes: _nothing,
     raft.GetMember: _nothing,
 }

@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import subprocess
+from unittest.mock import ANY
 
 import pytest
 from tidefs.deploy.exits import Exit
@@ -56,7 +57,11 @@ def test_each_kind_of_change_is_told(make_cluster, tidefs_command):
     rows = json.loads(tidefs_command("changes", work, "--since", "before", "--json").stdout)
     assert {"what": "removed", "path": "gone", "directory": True} in rows["changes"]
     assert json.loads(tidefs_command("snapshot", "list", work, "--json").stdout)["snapshots"] == [
-        {"name": "before", "made": pytest.approx(os.stat(work).st_mtime, abs=600)}
+        {
+            "name": "before",
+            "made": pytest.approx(os.stat(work).st_mtime, abs=600),
+            "held_bytes": ANY,
+        }
     ]
     failed = tidefs_command("changes", work, "--since", "never", check=False)
     assert (failed.returncode, "there are: before" in failed.stderr) == (Exit.WRONG, True)
