@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
@@ -34,13 +35,7 @@ from ..state.read_requests import Answer
 from ..state.tables.inode import Inode
 from .leader import Leader
 from .snapshot_retention import DAILY, HOURLY
-from .snapshot_schedule import (
-    all_scheduled,
-    schedule_of,
-    scheduled_after,
-    scheduled_names,
-    snapshots_of,
-)
+from .snapshot_schedule import all_scheduled, schedule_of, scheduled_after, scheduled_names
 
 FIRST_RUN_TIMEOUT_S = 6
 """``SetOwnSchedule`` waits so long for the first run: less than the timeout of a call."""
@@ -77,7 +72,7 @@ class SnapshotOwners:
             raise TideError(Code.INVALID, f"a nonce consists of {NONCE_BYTES} random bytes")
 
         def added() -> int:  # a repetition adds nothing
-            return all(one.name != request.name for one in snapshots_of(self._state, request.inode))
+            return self._state.tables.history.list.named(request.inode, request.name) is None
 
         async with self._within_limits(request, access, added):
             change = CreateSnapshot(request.inode, request.name, request.nonce)
@@ -111,11 +106,14 @@ class SnapshotOwners:
     def list_snapshots(self, request: ListOwnSnapshots) -> Answer:
         """See the request."""
         self._directory(request.inode)
-        found = snapshots_of(self._state, request.inode)
-        later = [one for one in found if one.epoch > request.after]
-        page = later[:LISTED_AT_ONCE]
-        listed = [ListedSnapshot(described(one), None) for one in page]
-        after = page[-1].epoch if len(later) > len(page) else 0
+        history = self._state.tables.history
+        epochs = history.list.of_directory(request.inode)
+        start = bisect_right(epochs, request.after)
+        page = epochs[start : start + LISTED_AT_ONCE]
+        listed = [
+            ListedSnapshot(described(history.list.at(one)), history.space.of(one)) for one in page
+        ]
+        after = page[-1] if start + len(page) < len(epochs) else 0
         return Answer(SnapshotPage(listed, self._keeper.state_of(request.inode), after))
 
     def list_schedules(self, request: ListSchedules) -> Answer:
@@ -196,7 +194,8 @@ class SnapshotOwners:
             max(0, most - sum(name.startswith(kind) for name in names))
             for kind, most in ((HOURLY, schedule.hourly), (DAILY, schedule.daily))
         )
-        return len(snapshots_of(self._state, schedule.directory)) + sum(missing)
+        existing = self._state.tables.history.list.of_directory(schedule.directory)
+        return len(existing) + sum(missing)
 
 
 async def _pause(counted: int) -> None:

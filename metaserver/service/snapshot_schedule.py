@@ -21,7 +21,6 @@ from ..replication.driver import Driver
 from ..sessions.coherence import Coherence
 from ..sessions.counted_marks import NO_SESSION
 from ..state import keys
-from ..state.history import SnapshotRecord
 from ..state.machine import State
 from .snapshot_retention import due, expired
 from .snapshots import SnapshotMaker
@@ -44,14 +43,11 @@ _OTHER_REMEDY = "see the log of the leader, or end the schedule with `tidefs sna
 log = logging.getLogger(__name__)
 
 
-def snapshots_of(state: State, directory: int) -> list[SnapshotRecord]:
-    """The snapshots of one directory, the oldest first."""
-    return [one for one in state.tables.history.snapshots if one.directory == directory]
-
-
 def scheduled_names(state: State, directory: int) -> list[bytes]:
     """The snapshots that a schedule has created: these have their name as nonce."""
-    return [one.name for one in snapshots_of(state, directory) if one.nonce == one.name]
+    snapshots = state.tables.history.list
+    records = map(snapshots.at, snapshots.of_directory(directory))
+    return [one.name for one in records if one.nonce == one.name]
 
 
 def schedule_of(state: State, directory: int) -> Schedule:
@@ -170,7 +166,7 @@ class SnapshotKeeper:
 
     async def remove(self, directory: int, name: bytes) -> None:
         """Remove a snapshot, if it exists."""
-        if all(one.name != name for one in snapshots_of(self._state, directory)):
+        if self._state.tables.history.list.named(directory, name) is None:
             return
         change = RemoveSnapshot(directory, name)
         pending = self._coherence.begin(NO_SESSION, change)

@@ -6,7 +6,9 @@ import os
 import pytest
 import trio
 from tidefs.deploy.admin.snapshot_lists import of_cluster
+from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import XATTR_VALUE_MAX_BYTES
 from tidefs.fs.messages import chunk, meta, volumes
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.own_snapshots import (
@@ -137,6 +139,18 @@ async def test_bad_values_are_refused(timed):
             await client.call(request)
         assert raised.value.code is not Code.INTERNAL, request
     assert await client.call(ListSnapshots()) == await client.call(ListSnapshots(file))
+
+
+async def test_pages_fit_into_an_extended_attribute(timed):
+    client = await timed.client()
+    wanted = [b"%0255d" % number for number in range(snapshot_owners.LISTED_AT_ONCE + 1)]
+    for name in wanted:
+        await client.call(create(1, 0, name))
+    first = await client.call(ListOwnSnapshots(1))
+    last = await client.call(ListOwnSnapshots(1, first.after))
+    assert [one.snapshot.name for one in first.snapshots + last.snapshots] == wanted
+    assert last.after == 0
+    assert len(pack(first)) < XATTR_VALUE_MAX_BYTES * 3 // 4
 
 
 # --- limits
