@@ -177,7 +177,7 @@ class ModificationLog:
         self.kept: dict[int, int] = {}
         """The files with bytes that need chunks: how many records stand for them."""
         self._transferred: set[int] = set()
-        """The inodes in the log that a change has given another user or group."""
+        """The files in the log that have got another user or group after buffered bytes."""
         self._written: dict[int, Record] = {}
         """By inode, the record for its bytes, if nothing has changed the inode since."""
         self.count = 0
@@ -204,7 +204,7 @@ class ModificationLog:
             self.kept[inode] = self.kept.get(inode, 0) + 1
         elif record.made_inode:
             self._made.add(inode)
-        elif record.changes_owner:
+        elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
 
     def written(self, inode: int) -> Record | None:
@@ -233,7 +233,7 @@ class ModificationLog:
         return inode in self._made
 
     def is_transferred(self, inode: int) -> bool:
-        """Whether the servers may know the inode with another user or group than it has here."""
+        """Whether the log may have buffered bytes of a file for a previous user or group."""
         return inode in self._transferred
 
     def touched(self) -> list[int]:

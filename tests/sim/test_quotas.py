@@ -142,8 +142,12 @@ async def unpack(user: User, top, directories=20) -> int:
         directory = (*top, b"d%d" % number)
         await user.mkdir(directory, 0o755)
         for size in (40 * KIB, 20 * KIB, *range(0, 9_000, 500)):
-            path = await put(user, directory, size)
-            await user.change(path, NewAttributes(uid=OTHER, gid=OTHER))
+            file = await user.create((*directory, b"%d" % size), 0o644)
+            if size:
+                await file.write(0, bytes(size))
+            owners = NewAttributes(uid=OTHER, gid=OTHER)
+            await settled(user.vfs.setattr(file.inode, owners, file.handle))
+            await file.close()
             await trio.sleep(0.002)
     await user.sync_folder(top)
     return (await round_trips(user) - before).total()
