@@ -5,13 +5,13 @@ relative to the directory, and compared: what a path led to before, and what it 
 """
 
 import os
+from collections.abc import Container
 from enum import Enum
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ...fs.attributes import Kind
-from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages.meta import GetAttributes, ReadDirectory
 from ...fs.messages.snapshots import ChangedName, ListChanges
@@ -56,18 +56,8 @@ class _Past:
         self._leader_client = leader_client
         self._snapshot = snapshot
 
-    async def has(self, inode: int) -> bool:
-        """Whether an inode was there."""
-        try:
-            await self._leader_client.ask(GetAttributes(inode_in(self._snapshot, inode)))
-        except TideError as error:
-            if error.code in (Code.STALE_HANDLE, Code.NO_ENTRY):
-                return False
-            raise
-        return True
-
-    async def below(self, path: bytes, directory: int) -> Tree:
-        """Everything in a directory, by path."""
+    async def below(self, path: bytes, directory: int, skipped: Container[int] = ()) -> Tree:
+        """Everything in a directory by path, without the contents of ``skipped`` directories."""
         found: Tree = {}
         rest = [(path, inode_in(self._snapshot, directory))]
         while rest:
@@ -80,7 +70,8 @@ class _Past:
                     inode, name = entry.attributes.inode, above + b"/" + entry.name
                     is_directory = entry.attributes.kind is Kind.DIRECTORY
                     found[name] = There(split(inode)[1], is_directory)
-                    rest += [(name, inode)] if is_directory else []
+                    if is_directory and found[name].inode not in skipped:
+                        rest.append((name, inode))
                     cookie = entry.cookie
                 end = listing.end
         return found
@@ -91,7 +82,7 @@ async def find_changes(
 ) -> list[PathChange]:
     """All changes below a directory, by path. Snapshots are named by their numbers."""
     names, inodes = await _collect(leader_client, since, until)
-    past, present = _Past(leader_client, since), _Past(leader_client, until)
+    present = _Past(leader_client, until)
     old, new = (Directories(leader_client, directory, one) for one in (since, until))
     was_at = await old.paths(one.directory for one in names if one.before)
     is_at = await new.paths(one.directory for one in names if one.after)
@@ -103,9 +94,12 @@ async def find_changes(
         if one.after and one.directory in is_at:
             after[is_at[one.directory] + b"/" + one.name] = There(one.after, one.is_directory)
     known = {there.inode for there in before.values()}
-    for path, there in [*after.items()]:
-        if there.is_directory and there.inode not in known and await past.has(there.inode):
-            after |= await present.below(path, there.inode)  # it came from elsewhere
+    listed: Tree = {}
+    for path, there in sorted(after.items()):
+        # A new directory may have come from outside, with names that have not changed.
+        if there.is_directory and there.inode not in known and path not in listed:
+            listed |= await present.below(path, there.inode, skipped=known)
+    after |= listed
     found = compared(before, after)
     if inodes:
         made = {one.path for one in found if one.what in (What.MADE, What.CHANGED)}
