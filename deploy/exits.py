@@ -32,7 +32,7 @@ MEANINGS: dict[Exit, str] = {
     Exit.LACKING: "something is missing on this machine: /dev/fuse, a permission, disk space",
     Exit.FOREIGN: "the folder is not that of a cluster, or it is damaged",
     Exit.CONFIG: "a configuration is not valid, or an address in it cannot be used",
-    Exit.PARTLY: "partial success: a server is not available, and its name was printed",
+    Exit.PARTLY: "partial success: what is missing, such as an unavailable server, was printed",
     Exit.INTERRUPTED: "interrupted",
 }
 assert set(MEANINGS) == set(Exit), "every exit code has a meaning"

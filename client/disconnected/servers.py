@@ -537,10 +537,10 @@ class DisconnectableServers:
             return True
         return error.code is Code.NOT_CACHED and self.emulates
 
-    def start(self, request: Request[R]) -> Awaitable[R]:
+    def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         if self.emulates:
             return resolved(lambda: self._emulated(request))
-        coming = self._remote.start(self.numbers.to_servers(request))
+        coming = self._remote.start(self.numbers.to_servers(request), payload)
         return then(coming, self._learner(request), self._instead(request))
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:

@@ -13,6 +13,7 @@ directory and has looked up its names.
 import os
 import signal
 from collections.abc import Iterable
+from functools import lru_cache
 from pathlib import Path
 
 import trio
@@ -38,6 +39,17 @@ _HARMLESS = _mask(
 _EXITING = 0x4
 """PF_EXITING of the kernel's task flags (<linux/sched.h>), the ninth field of proc_pid_stat(5)."""
 _FLAGS_BEHIND_NAME = 6
+
+
+@lru_cache(maxsize=64)
+def process_of(thread: int) -> int:
+    """The process of a thread; 0: unknown. Linux reuses a number only after all others
+    (kernel/pid.c, ``idr_alloc_cyclic``), so the answer is cached."""
+    try:
+        status = Path(f"/proc/{thread}/status").read_bytes()
+    except OSError:
+        return thread
+    return int(status.partition(b"\nTgid:")[2].split()[0])
 
 
 def is_dying(thread: int) -> bool:

@@ -28,7 +28,7 @@ from ..vfs.interface import (
     Opened,
     OpenedDirectory,
 )
-from .callers import is_exiting
+from .callers import is_exiting, process_of
 from .nodeids import encoding_in
 from .protocol import opcodes as o
 from .protocol import replies
@@ -140,8 +140,8 @@ class Operations:
         entry(Opcode.LINK, lambda h, a: vfs.link(a[0], h[NODEID], a[1]))
         self.add(Opcode.FORGET, lambda h, a: self.forget(((h[NODEID], a[0]),)), None)
         self.add(Opcode.BATCH_FORGET, lambda h, a: self.forget(a[0]), None)
-        self.add(Opcode.UNLINK, lambda h, a: vfs.unlink(h[NODEID], a[0]), done)
-        self.add(Opcode.RMDIR, lambda h, a: vfs.rmdir(h[NODEID], a[0]), done)
+        self.add(Opcode.UNLINK, lambda h, a: vfs.unlink(h[NODEID], a[0], process_of(h[PID])), done)
+        self.add(Opcode.RMDIR, lambda h, a: vfs.rmdir(h[NODEID], a[0], process_of(h[PID])), done)
         self.add(Opcode.RENAME, lambda h, a: vfs.rename(h[NODEID], a[1], a[0], a[2], 0), done)
         self.add(Opcode.RENAME2, lambda h, a: vfs.rename(h[NODEID], a[2], a[0], a[3], a[1]), done)
         self.add(Opcode.READLINK, lambda h, a: vfs.readlink(h[NODEID]), replies.with_payload)

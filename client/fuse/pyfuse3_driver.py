@@ -25,6 +25,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, Opened, PromisedCaches
+from .callers import process_of
 from .st_ino import inode_of, st_ino_of
 from .translation import (
     DEVICES,
@@ -207,11 +208,11 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.unlink(self._inode(parent_inode), name))
+        await settled(self._vfs.unlink(self._inode(parent_inode), name, process_of(ctx.pid)))
 
     @_translated
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.rmdir(self._inode(parent_inode), name))
+        await settled(self._vfs.rmdir(self._inode(parent_inode), name, process_of(ctx.pid)))
 
     @_translated
     async def rename(

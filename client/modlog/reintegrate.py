@@ -72,7 +72,7 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import BeginLog, LogBegun, Refused, Reintegrate, Reintegrated
 from ...fs.messages.promises import Claim
 from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import TRASH_NAMES
+from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
@@ -378,8 +378,9 @@ class Reintegrator:
             return False  # for bytes that are written before the log is sent
         if isinstance(request, Lookup) and request.name in TRASH_NAMES:
             return True  # it must show this mount's own deletions
+        inodes = (getattr(request, name, 0) for name in _INODE_FIELDS)
         return isinstance(request, Change) or any(
-            self._log.touches(getattr(request, name, 0)) for name in _INODE_FIELDS
+            self._log.touches(inode) or is_in_trash(inode) for inode in inodes
         )
 
     # --- sending -------------------------------------------------------------------------------

@@ -5,11 +5,12 @@ that reads its reply. One that has to wait, or to be sent again, continues as a 
 rules as any other request (`metaserver.py`).
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import trio
 
+from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message, Request
 from .counters import Counters
@@ -34,7 +35,11 @@ class Repeater(Protocol):
     """Repeats requests that failed at the first attempt."""
 
     async def repeat(
-        self, request: Request[Any], change: PendingChange | None, failure: Failure
+        self,
+        request: Request[Any],
+        payload: Sequence[Buffer],
+        change: PendingChange | None,
+        failure: Failure,
     ) -> tuple[Any, memoryview]:
         """The final reply. The slot of the change is free then."""
         ...
@@ -59,13 +64,14 @@ class _Flight:
     """One request in flight. ``change``: its slot. ``since``: see ``OpenInodes.begin_opening``."""
 
     __slots__ = (
-        *("cancelled", "change", "link", "recalls", "request"),
+        *("cancelled", "change", "link", "payload", "recalls", "request"),
         *("result", "scope", "select", "since"),
     )
 
     def __init__(
         self,
         request: Request[Any],
+        payload: Sequence[Buffer],
         link: Link,
         change: PendingChange | None,
         since: int | None,
@@ -74,6 +80,7 @@ class _Flight:
         recalls: int,
     ) -> None:
         self.request = request
+        self.payload = payload
         self.link = link
         self.change = change
         self.since = since
@@ -99,7 +106,9 @@ class InflightRequests:
         self._slots = slots
         self._repeater = repeater
 
-    def send(self, request: Request[Any], select: Select) -> Future[Any] | None:
+    def send(
+        self, request: Request[Any], select: Select, payload: Sequence[Buffer] = ()
+    ) -> Future[Any] | None:
         """Send a request now; None when something has to be waited for first."""
         link = self._links.now
         if link is None or self.nursery is None:
@@ -112,12 +121,15 @@ class InflightRequests:
             change.sent = True
         since = self._opens.begin_opening() if opens(request) else None
         result: Future[Any] = Future(lambda: self._cancelled(flight))
-        flight = _Flight(request, link, change, since, select, result, self._repeater.recalls)
+        flight = _Flight(
+            request, payload, link, change, since, select, result, self._repeater.recalls
+        )
         self._repeater.counters.asks(request)
         link.peer.post(
             request,
+            payload=payload,
             mutation=None if change is None else change.mutation,
-            done=lambda outcome, payload: self._completed(flight, outcome, payload),
+            done=lambda outcome, content: self._completed(flight, outcome, content),
         )
         return result
 
@@ -172,7 +184,9 @@ class InflightRequests:
         request, change = flight.request, flight.change
         if change is not None:
             change.maybe_done = error.code in MAYBE_DONE
-        reply, payload = await self._repeater.repeat(request, change, Failure(flight.link, error))
+        reply, payload = await self._repeater.repeat(
+            request, flight.payload, change, Failure(flight.link, error)
+        )
         if flight.since is not None:
             await self._keep_open(flight, flight.since, opened_inode(request, reply))
         return self._late_result(flight, reply, payload)

@@ -144,7 +144,7 @@ class MetaServers(Protocol):
         """As ``call``, with the reply's payload."""
         ...
 
-    def start(self, request: Request[R]) -> Awaitable[R]:
+    def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         """As ``call``. If possible the request is sent before this returns: then the result is a
         ``Future``, which needs no task."""
         ...

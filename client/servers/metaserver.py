@@ -210,11 +210,12 @@ class MetaClient:
         with time_limit(self._timeout_ms, lambda: self._unanswered(type(request).__name__)):
             return await self._answered(request, payload, session)
 
-    def start(self, request: Request[R]) -> Awaitable[R]:
+    def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         """As ``call``; a Future where no task is needed."""
         if self._must_wait(request):
-            return self._late(request)
-        return self._inflight.send(request, lambda reply, _: reply) or self._late(request)
+            return self._late(request, payload)
+        sent = self._inflight.send(request, lambda reply, _: reply, payload)
+        return sent or self._late(request, payload)
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
         """As ``start``, with the reply's payload."""
@@ -222,14 +223,16 @@ class MetaClient:
             return self._late_exchange(request)
         return self._inflight.send(request, lambda *both: both) or self._late_exchange(request)
 
-    async def _late(self, request: Request[R]) -> R:
-        reply, _ = await self._late_exchange(request)
+    async def _late(self, request: Request[R], payload: Sequence[Buffer]) -> R:
+        reply, _ = await self._late_exchange(request, payload)
         return reply
 
-    async def _late_exchange(self, request: Request[R]) -> tuple[R, memoryview]:
+    async def _late_exchange(
+        self, request: Request[R], payload: Sequence[Buffer] = ()
+    ) -> tuple[R, memoryview]:
         recalls = self.recalls
-        reply, payload = await self.exchange(request)
-        return (reply if self.recalls == recalls else without_promise(reply)), payload
+        reply, content = await self.exchange(request, payload)
+        return (reply if self.recalls == recalls else without_promise(reply)), content
 
     def _unanswered(self, what: str) -> str:
         return f"{what}; {self._links.describe_trouble()}"
@@ -485,12 +488,16 @@ class MetaClient:
     # --- for requests in flight (Repeater) -------------------------------------------------
 
     async def repeat(
-        self, request: Request[R], change: PendingChange | None, failure: Failure
+        self,
+        request: Request[R],
+        payload: Sequence[Buffer],
+        change: PendingChange | None,
+        failure: Failure,
     ) -> tuple[R, memoryview]:
         """The final reply to a request that failed at the first attempt."""
         if change is None:
-            return await self._repeat(request, (), None, failure)
-        return await self._answered_change(change, request, (), None, failure)
+            return await self._repeat(request, payload, None, failure)
+        return await self._answered_change(change, request, payload, None, failure)
 
     def release_unused(self, inode: int) -> None:
         """It was opened, or may have been, for a caller that has given up."""

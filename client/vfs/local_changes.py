@@ -78,23 +78,24 @@ class LocalChanges:
         request: Change[R],
         learn: Callable[[R], T],
         also: Sequence[int | Absence | None] = (),
+        payload: Sequence[bytes] = (),
     ) -> T | Awaitable[Any]:
         """Change ``inode``, and perhaps those in ``also``: here first if possible, otherwise on the
         servers."""
 
         def ask(_: object = None) -> Awaitable[Any]:
-            return self._metadata.ask(inode, request, learn, also)
+            return self._metadata.ask(inode, request, learn, also, payload)
 
         def change(_: object = None) -> T | Awaitable[Any]:
-            reply = self.change_here(request)
+            reply = self.change_here(request, payload)
             return ask() if reply is None else learn(reply)
 
         free = self._probably_free(request)
         return then(self._claim_free(free), change, ask) if free else change()
 
-    def change_here(self, request: Change[R]) -> R | None:
+    def change_here(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
         """Make a change here first. The reply, or None if that is not possible."""
-        reply = self._reintegrator.do(request)
+        reply = self._reintegrator.do(request, payload)
         if reply is None:
             self._want(getattr(request, "parent", 0))
         elif isinstance(request, MAKING):

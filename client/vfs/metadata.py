@@ -330,16 +330,19 @@ class Metadata:
         request: Request[R],
         learn: Callable[[R], MaybeAwaitable[U]],
         also: Sequence[int | Absence | None] = (),
+        payload: Sequence[bytes] = (),
     ) -> Awaitable[U]:
         """Send a request about ``inode`` and learn from the reply when it is received. A change may
         also concern the inodes in ``also``, as far as they are known. If the inode is gone, forget
         it."""
         failed = self.failed_in if isinstance(request, _IN_DIRECTORY) else self.failed
         if not self._mode.promises or not isinstance(request, Change):
-            return then(self._meta.start(request), learn, lambda error: failed(inode, error))
+            return then(
+                self._meta.start(request, payload), learn, lambda error: failed(inode, error)
+            )
         changed = [one for one in (inode, *also) if isinstance(one, int)]
         ended = self.begin_change(changed)
-        answer = then(self._meta.start(request), learn, lambda error: failed(inode, error))
+        answer = then(self._meta.start(request, payload), learn, lambda error: failed(inode, error))
         return finally_(answer, ended)
 
     def fetch(self, inode: int) -> Awaitable[Known]:

@@ -30,6 +30,7 @@ from ...fs.messages.meta import (
     Target,
     Unlink,
 )
+from ...fs.messages.trash import process_payload
 from ...fs.snapshot_inodes import HIDDEN, is_in_trash
 from ..cache.attributes import Cached
 from ..cache.dentries import ABSENT
@@ -244,20 +245,21 @@ class Names:
 
     # --- remove
 
-    def unlink(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
+    def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
         return self._open_files.announced_before(
-            [(parent, name)], lambda: self._unlink(parent, name)
+            [(parent, name)], lambda: self._unlink(parent, name, process)
         )
 
-    def _unlink(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
+    def _unlink(self, parent: int, name: bytes, process: int) -> MaybeAwaitable[None]:
         return self._local_changes.change(
             parent,
             Unlink(parent, name),
             lambda reply: self._removed(parent, name, reply.parent, reply.attributes),
             also=(self._names.get(parent, name),),
+            payload=process_payload(process),
         )
 
-    def rmdir(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
+    def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
         if self._has_entries(parent, name):
             raise TideError(Code.NOT_EMPTY, f"{name!r} in directory {parent}")
         return self._local_changes.change(
@@ -265,6 +267,7 @@ class Names:
             RemoveDirectory(parent, name),
             lambda reply: self._removed(parent, name, reply.parent, reply.attributes),
             also=(self._names.get(parent, name),),
+            payload=process_payload(process),
         )
 
     def _has_entries(self, parent: int, name: bytes) -> bool:

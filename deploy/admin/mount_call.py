@@ -4,6 +4,7 @@ To import trio and all that a session needs takes most of the time of a short co
 on a busy machine. So nothing here needs an event loop; `mount_client.py` is for longer talks.
 """
 
+import json
 import os
 import socket
 import time
@@ -19,6 +20,7 @@ from ...fs.rpc.connection import Connection, State
 from ...fs.rpc.frames import FrameReader
 from ...fs.rpc.handshake import Identity
 from ..exits import Exit, Failure
+from .mount_attributes import STATS
 
 R = TypeVar("R", bound=Message)
 
@@ -34,6 +36,26 @@ def mount_of(path: str) -> tuple[str, str]:
     if mount is None or not mount.ours:
         raise Failure(Exit.WRONG, f"{path} is not in a TideFS mount")
     return point, "/" + "/".join(reversed(inside))
+
+
+def is_disconnected(point: str) -> bool:
+    """Whether the mount at ``point`` is a ``coda`` mount that works without servers."""
+    try:
+        stats = json.loads(os.getxattr(point, STATS))
+    except OSError:
+        return False
+    return bool(stats.get("connection", {}).get("state") == "disconnected")
+
+
+def check_connected(path: Path) -> None:
+    """Failure if the mount above a path is disconnected: it shows no trash and no snapshots."""
+    point, _ = mount_of(str(path))
+    if is_disconnected(point):
+        raise Failure(
+            Exit.UNREACHABLE,
+            f"{point} is disconnected, and only the servers have the trash and the snapshots:"
+            f" run `tidefs reconnect {point}`, and repeat the command",
+        )
 
 
 def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:

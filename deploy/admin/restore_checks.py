@@ -52,7 +52,7 @@ class RestoreChecks:
         if self._forbidden:
             raise _refusal(
                 Exit.LACKING,
-                "the restore would change what belongs to other users or groups:"
+                "the restore would change what belongs to other users or groups, or is unreadable:"
                 f" {snapshots.some(self._forbidden)}",
                 f"ask root to restore it, or copy single files out of {self._source}",
             )
@@ -66,7 +66,8 @@ class RestoreChecks:
             is_reachable = path.parent not in absent
             now = status_of(target if path.name else target.resolve()) if is_reachable else None
             is_directory = now is not None and stat.S_ISDIR(now.st_mode)
-            if not self._may_create(then, now):
+            is_readable = not stat.S_ISREG(then.st_mode) or os.access(self._source / path, os.R_OK)
+            if not (is_readable and self._may_create(then, now)):
                 self._forbidden.append(str(target))
             if is_directory and stat.S_ISDIR(then.st_mode):
                 for name in sorted({*os.listdir(target)} - {*os.listdir(self._source / path)}):

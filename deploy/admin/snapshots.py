@@ -39,10 +39,10 @@ from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import SUPERUSER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
-from ..console import on_one_line
+from ..console import on_one_line, say
 from ..exits import Exit, Failure
 from . import snapshot_relay
-from .mount_call import call_mount, mount_of
+from .mount_call import call_mount, is_disconnected, mount_of
 from .paths import ROOT, shown
 from .snapshot_lists import Listing, without_problem, without_space
 
@@ -93,7 +93,9 @@ def place_of(path: Path) -> Place:
         raise Failure(Exit.WRONG, f"{path} is not a directory: name the one that it is in")
     inode = inode_of(status.st_ino)
     if inode is None or is_in_snapshot(inode) or snapshot_shown(point):
-        raise Failure(Exit.WRONG, f"{path} is in a snapshot: copy it to keep it for longer")
+        raise Failure(
+            Exit.WRONG, f"{path} is in a snapshot or in the trash: name the live directory"
+        )
     return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), inode, mount)
 
 
@@ -104,7 +106,17 @@ def place_of_source(source: str) -> Place:
         point = os.path.dirname(point)
         mount = mountinfo.mount_at(point)
     is_ours = mount is not None and mount.ours
-    return place_of(Path(source)) if is_ours else Place(Path(source), source, ROOT)
+    if is_ours:
+        return place_of(Path(source))
+    from .sources import parse_source  # noqa: PLC0415 - slow to import
+
+    folder = parse_source(source).folder
+    if folder is not None and not os.access(folder / "cluster.toml", os.R_OK):
+        raise Failure(
+            Exit.WRONG,
+            f"{source} is not in a TideFS mount, nor the directory of a cluster that you may use",
+        )
+    return Place(Path(source), source, ROOT)
 
 
 def new_name() -> str:
@@ -119,6 +131,9 @@ def create(place: Place, name: str) -> None:
     most of the time of the command. If that fails for any reason, the leader is asked from here.
     The nonce makes one snapshot of both requests.
     """
+    point = None if place.mount is None else mount_of(str(place.path))[0]
+    if point is not None and is_disconnected(point):
+        say(f"warning: {point} is disconnected, so its unsent changes are not included")
     nonce = RealRandomness().bytes(NONCE_BYTES)
     request = CreateOwnSnapshot(place.inode, SUPERUSER, _encoded(name), nonce)
     if place.mount is not None and place.mount.owner == os.geteuid():

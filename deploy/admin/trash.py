@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ...fs.codec import decode
 from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from .mount_call import mount_of
+from .mount_call import check_connected, mount_of
 
 _GONE = (errno.ENOENT, errno.ESTALE)
 """The errors for a directory that was purged or restored meanwhile."""
@@ -76,6 +76,7 @@ def _top_above(path: Path) -> Path | None:
     """The top directory of the trash of the volume that contains a path; None: it is empty."""
     existing = next(one for one in (path, *path.parents) if one.is_dir() and not one.is_symlink())
     point = Path(mount_of(str(existing))[0])
+    check_connected(existing)
     sync_directory(existing)
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):

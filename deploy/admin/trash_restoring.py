@@ -1,8 +1,9 @@
 """Moves a deleted tree back from the trash, with rename(2) on the mount.
 
 One ``rm -r`` may be spread over several hours of the trash, and over several versions of a
-directory whose permissions changed meanwhile. The servers do not know which process deleted a name,
-so the tree is taken to be the last *series* of deletions: those without a long pause between them.
+directory whose permissions changed meanwhile. The tree is taken to be the last *series* of
+deletions: those of one process, without a long pause between them. Lock files and journals that a
+program deleted just before stay in the trash: an old journal would roll a database back.
 """
 
 import errno
@@ -11,7 +12,6 @@ import shutil
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 
 from ...fs import linux
@@ -22,9 +22,9 @@ PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` stands still."""
 
 
-def select(items: Sequence[Item], path: Path, *, everything: bool) -> list[Item]:
+def select(items: Sequence[Item], path: Path, *, within_s: float | None) -> list[Item]:
     """The deleted names to restore at and below ``path``, each directory before its entries.
-    ``everything``: the latest version of each name, whenever it was deleted."""
+    ``within_s``: instead of the last series, all from so long before the last deletion on."""
     deleted = [
         one
         for one in items
@@ -33,7 +33,9 @@ def select(items: Sequence[Item], path: Path, *, everything: bool) -> list[Item]
     deleted.sort(key=lambda one: one.entry.deleted_ns)
     while deleted and deleted[-1].entry.is_directory and _is_directory(deleted[-1].original):
         deleted.pop()  # it was restored, or created again
-    series = deleted if everything else _last_series(deleted)
+    if not deleted:
+        return []
+    series = _last_series(deleted) if within_s is None else _within(deleted, within_s)
     latest = {one.original: one for one in series}
     superseded = {one.path for one in series if latest[one.original] is not one}
     chosen = [
@@ -47,14 +49,24 @@ def select(items: Sequence[Item], path: Path, *, everything: bool) -> list[Item]
     return sorted(chosen, key=lambda one: one.original)
 
 
+def _within(deleted: list[Item], seconds: float) -> list[Item]:
+    last_ns = deleted[-1].entry.deleted_ns
+    return [one for one in deleted if last_ns - one.entry.deleted_ns <= seconds * 10**9]
+
+
 def _last_series(deleted: list[Item]) -> list[Item]:
-    times = [one.entry.deleted_ns for one in deleted]
-    pauses = [
-        at
-        for at, (one, next_) in enumerate(pairwise(times), 1)
-        if next_ - one > PAUSE_MAX_S * 10**9
-    ]
-    return deleted[pauses[-1] :] if pauses else deleted
+    """After ``rm DIR/*; rmdir DIR`` the series includes the process that deleted the files. Without
+    process ids, as for deletions made offline, only the pause counts."""
+    series, processes, has_files = [deleted[-1]], set(), False
+    for one in reversed(deleted):
+        if series[-1].entry.deleted_ns - one.entry.deleted_ns > PAUSE_MAX_S * 10**9:
+            break
+        if not has_files:
+            processes.add(one.entry.process)
+        if one.entry.process in processes or not one.entry.process:
+            series.append(one)
+            has_files |= not one.entry.is_directory
+    return series[:0:-1]
 
 
 def _above(item: Item) -> Iterator[Item]:
@@ -78,8 +90,8 @@ def _copy_attributes(source: Path, target: Path) -> None:
 
 class TreeRestoring:
     """Restores selected items. ``restored``: how many are back. ``conflicts``: paths that exist,
-    and whose items stay in the trash. ``copies``: the files that could only be copied, by their
-    inode in the trash."""
+    and whose items stay in the trash. ``refused``: paths for which the user lacks a permission.
+    ``copies``: the files that could only be copied, by their inode in the trash."""
 
     def __init__(
         self,
@@ -92,6 +104,7 @@ class TreeRestoring:
         """``items``: all at and below ``path``, which is restored as ``target``."""
         self.restored = 0
         self.conflicts: list[Path] = []
+        self.refused: list[Path] = []
         self.copies: dict[int, Path] = {}
         self._chosen = chosen
         self._path = path
@@ -116,8 +129,11 @@ class TreeRestoring:
             self._target_of(one): one.path.stat() for one in earliest.values() if self._is_in(one)
         }
         for item in self._chosen:
-            if item.path in self._pending and self._make_parents(item):
-                self._restore(item)
+            try:
+                if item.path in self._pending and self._make_parents(item):
+                    self._restore(item)
+            except PermissionError:
+                self.refused.append(self._target_of(item))
             self._progress(self.restored)
         for directory in self._created - self._moved:
             if (status := times.get(directory)) is not None:

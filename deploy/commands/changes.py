@@ -33,6 +33,12 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
     Paths are relative to it. The tree is not walked, so this is quick also if it is large.
     """
     place = snapshots.place_of_source(source)
+    if place.is_relayed:
+        raise Failure(
+            Exit.LACKING,
+            "only root and the user who mounted can list changes: ask them, or compare with"
+            f" `diff -r {place.within(since)} {source}`",
+        )
     _number(place, since)  # before anything is made
     name = until or f"changes-{snapshots.new_name()}-{os.getpid()}"
     if until is None:

@@ -2,7 +2,6 @@
 
 import errno
 import json
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,11 +12,11 @@ from ...fs.messages.own_snapshots import ListedSnapshot, ScheduleState
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin import snapshots
+from ..admin.mount_call import check_connected
 from ..admin.paths import shown
 from ..admin.restore_checks import RestoreChecks
 from ..admin.restoring import Restoring, snapshot_in
 from ..admin.snapshot_lists import Listing, of_cluster
-from ..admin.sources import parse_source
 from ..console import count, on_one_line, say, table
 from ..exits import Exit, Failure
 
@@ -60,12 +59,6 @@ def list_(source: str, as_json: bool) -> None:
     if place.mount is not None:
         _list_directory(place.path, snapshots.with_space(place), as_json)
         return
-    folder = parse_source(source).folder
-    if folder is not None and not os.access(folder / "cluster.toml", os.R_OK):
-        raise Failure(
-            Exit.WRONG,
-            f"{source} is not in a TideFS mount, nor the directory of a cluster that you may use",
-        )
     _list_cluster(*place.ask(of_cluster), as_json)
 
 
@@ -166,6 +159,7 @@ def restore(path: Path, name: str) -> None:
     repeat it.
     """
     place = snapshots.place_of(path)
+    check_connected(path)
     snapshots.check_owner(place)
     source, volumes = snapshot_in(path, name), snapshots.other_volumes(place)
     work = Restoring(source, path, volumes, Progress(say, "restored"))

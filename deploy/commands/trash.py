@@ -1,6 +1,7 @@
 """``tidefs trash``: list, restore and purge deleted files."""
 
 import json
+import math
 import os
 import stat
 import time
@@ -10,15 +11,23 @@ from pathlib import Path
 
 import click
 
-from ...fs.process.quantities import format_size
+from ...fs.errors import TideError
+from ...fs.process.quantities import format_size, parse_duration
 from ..admin.trash import Found, Item, resolved, search
-from ..admin.trash_restoring import PAUSE_MAX_S, TreeRestoring, select
+from ..admin.trash_restoring import TreeRestoring, select
 from ..console import count, on_one_line, say, table
 from ..exits import Exit, Failure
 
-CONFLICTS_SHOWN = 10
+PATHS_SHOWN = 10
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
+
+
+def _duration(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    try:
+        return None if text is None else parse_duration(text)
+    except TideError as error:
+        raise click.BadParameter(error.detail) from None
 
 
 @click.group()
@@ -58,14 +67,17 @@ def list_(path: Path, as_json: bool) -> None:
     help="Restore PATH under this name.",
 )
 @click.option(
-    "--all",
-    "everything",
-    is_flag=True,
-    help="Restore the latest version of every deleted name. Default: only the last series of"
-    f" deletions, which a pause of {PAUSE_MAX_S} s separates from earlier ones.",
+    "--within",
+    "within_ms",
+    metavar="TIME",
+    callback=_duration,
+    help="Restore what any process deleted within TIME, such as 10m, before the last deletion.",
 )
-def restore(path: Path, target: Path | None, everything: bool) -> None:
-    """Restore the file or the tree at PATH as it was before its deletion. No data is copied.
+@click.option(
+    "--all", "everything", is_flag=True, help="Restore the latest version of every deleted name."
+)
+def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
+    """Undo the last deletion at PATH: restore the file or the tree that one process has removed.
 
     Existing files are never replaced. If the command is interrupted, repeat it.
     """
@@ -73,10 +85,13 @@ def restore(path: Path, target: Path | None, everything: bool) -> None:
         path = resolved(path)
         target = path if target is None else resolved(target)
         found = _search(path)
-        chosen = select(found.items, path, everything=everything)
+        within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
+        chosen = select(found.items, path, within_s=within_s)
     if not chosen:
         raise Failure(
-            Exit.WRONG, f"the trash has nothing to restore at {path}: see `tidefs trash list`"
+            Exit.WRONG,
+            f"the trash has nothing to restore at {path}: name the place where the files were,"
+            " as `tidefs trash list` shows it",
         )
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work = TreeRestoring(found.items, chosen, path, target, _progress("restored"))
@@ -90,18 +105,19 @@ def restore(path: Path, target: Path | None, everything: bool) -> None:
     if others := len(_deleted(found)) - len(chosen):
         click.echo(
             f"{count(others, 'earlier deletion stays', 'earlier deletions stay')} in the trash:"
-            f" see `tidefs trash list {path}`"
+            f" see `tidefs trash list {path}`, and the option --within"
         )
+    if work.refused:
+        say(f"permission denied: {_some(work.refused)}")
     if work.conflicts:
-        shown = [on_one_line(str(one)) for one in work.conflicts[:CONFLICTS_SHOWN]]
         raise Failure(
             Exit.WRONG,
             f"{count(len(work.conflicts), 'name exists', 'names exist')}, and the deleted versions"
-            f" stay in the trash: {', '.join(shown)}{', ...' * (len(work.conflicts) > len(shown))};"
-            " rename the existing ones and repeat the command, or restore with --to",
+            f" stay in the trash: {_some(work.conflicts)}; rename the existing ones and repeat the"
+            " command, or restore with --to",
         )
-    if found.denied:
-        raise Failure(Exit.PARTLY, "some directories were not read: repeat the command as root")
+    if found.denied or work.refused:
+        raise Failure(Exit.PARTLY, "some names stay in the trash: repeat the command as root")
 
 
 @trash.command()
@@ -136,6 +152,11 @@ def _search(path: Path) -> Found:
     for older in found.unindexed:
         say(f"{on_one_line(str(older))} is from release 0.2, and is left out: use ls, mv and rm")
     return found
+
+
+def _some(paths: list[Path]) -> str:
+    shown = [on_one_line(str(one)) for one in paths[:PATHS_SHOWN]]
+    return ", ".join(shown) + ", ..." * (len(paths) > len(shown))
 
 
 def _deleted(found: Found) -> list[Item]:

@@ -80,7 +80,7 @@ def find_cluster(folder: Path) -> bool:
         raise Failure(
             Exit.FOREIGN,
             f"{folder} has other content ({', '.join(found[:3])}{', ...' if found[3:] else ''})"
-            " and no cluster; use an empty or a new folder",
+            " and no cluster; name the folder of a cluster, or an empty or a new one",
         )
     return False
 

@@ -157,7 +157,10 @@ class Guard:
         if speaker.role == CLIENT:
             refused = reserved(request, self._peers.get(peer))
             if refused is not None:
-                raise TideError(Code.WRONG_ROLE, f"this machine may not send {refused}")
+                raise TideError(
+                    Code.WRONG_ROLE,
+                    f"this machine may not send {refused}: use one with unlimited access",
+                )
         elif speaker.role == CHUNKSERVER and type(request) not in OF_CHUNKSERVERS:
             name = type(request).__name__
             raise TideError(Code.WRONG_ROLE, f"a chunkserver may not send {name}")

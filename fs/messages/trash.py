@@ -1,6 +1,7 @@
 """Restoring from the trash, and its index (method numbers 0x073.)."""
 
 from ..attributes import Attributes
+from ..codec import Buffer
 from .base import Message, method
 from .meta import Change
 
@@ -10,13 +11,27 @@ Its value is the packed ``TrashIndex`` of the entries behind the cookie. The ker
 users read it who may list the directory (xattr(7))."""
 
 
+_PROCESS_BYTES = 4
+
+
+def process_payload(process: int) -> tuple[bytes, ...]:
+    """The payload of an Unlink or a RemoveDirectory: the process id of its caller, if it is known.
+    Earlier releases ignore a payload, but refuse a further field in a batch."""
+    return (process.to_bytes(_PROCESS_BYTES, "big"),) if process else ()
+
+
+def process_in(payload: Buffer) -> int:
+    """The process id in such a payload; 0: none."""
+    return int.from_bytes(payload, "big") if len(payload) == _PROCESS_BYTES else 0
+
+
 class IndexEntry(Message):
     """One name in a directory of the trash.
 
     ``original``: the name that was deleted; it differs from ``name`` for an earlier version.
     ``deleted_ns``: the cluster's time of the deletion, which only orders and spaces deletions.
     ``is_deleted``: False for a directory that only leads to deleted names. ``is_replaced``: a
-    rename has given the name to another inode.
+    rename has given the name to another inode. ``process``: the one that deleted it; 0: unknown.
     """
 
     name: bytes
@@ -26,6 +41,7 @@ class IndexEntry(Message):
     is_deleted: bool
     is_replaced: bool
     deleted_ns: int
+    process: int = 0
 
 
 class TrashIndex(Message):

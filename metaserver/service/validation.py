@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
 from ...fs.messages.meta import Change, Publish
@@ -25,7 +26,7 @@ from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.versions import UNCHANGED_IN_TRASH
 
-SIGNED = frozenset({(ListDamage, "number")})
+SIGNED = frozenset({(ListDamage, "number"), (Access, "volume")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
 NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256

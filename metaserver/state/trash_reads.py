@@ -141,11 +141,16 @@ def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
     entries = []
     for name, entry in islice(listing, INDEXED_AT_ONCE + 1):
         below = tree.directory(entry.target) if entry.is_directory else None
-        deleted_ns = entry.deleted_ns if below is None else below.deleted_ns
+        deletion = entry if below is None else below
         entries.append(
             IndexEntry(
                 *(name, entry.original or name, entry.cookie, entry.is_directory),
-                *(deleted_ns > 0, entry.is_replaced, deleted_ns),
+                *(
+                    deletion.deleted_ns > 0,
+                    entry.is_replaced,
+                    deletion.deleted_ns,
+                    deletion.process,
+                ),
             )
         )
     return TrashIndex(entries[:INDEXED_AT_ONCE], end=len(entries) <= INDEXED_AT_ONCE)

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 from pathlib import Path
 
@@ -262,3 +263,50 @@ def test_a_coda_mount_uses_trash_and_snapshots_and_goes_offline(make_cluster, st
     call("disconnect", point)
     assert os.listdir(point) == ["project"]
     assert look(project) == seen
+    refused = call("trash", "list", project, check=False)
+    assert (refused.returncode, "is disconnected" in refused.stderr) == (Exit.UNREACHABLE, True)
+    assert "unsent changes are not included" in call("snapshot", "create", point, "off").stderr
+
+
+@pytest.mark.parametrize("mode", ["strict", "uncached"])
+def test_restore_leaves_out_the_journal_that_a_database_has_just_deleted(standing, mode):
+    """In ``strict`` the deletions are written back, perhaps in one batch."""
+    here, _ = standing.pair("--mode", mode)
+    project = here / "project"
+    project.mkdir()
+    with contextlib.closing(sqlite3.connect(project / "db")) as database:
+        database.executescript("create table t(x); insert into t values (1), (2)")
+    subprocess.run(["rm", "-r", project], check=True)
+    assert "db-journal" in call("trash", "list", project).stdout
+    assert "in the trash: see" in call("trash", "restore", project).stdout
+    assert os.listdir(project) == ["db"]
+    with contextlib.closing(sqlite3.connect(project / "db")) as database:
+        assert database.execute("select count(*) from t").fetchone() == (2,)
+
+
+def test_restore_takes_the_deletions_of_one_process_or_of_a_period(standing):
+    here, _ = standing.pair()
+    project = here / "project"
+    project.mkdir()
+    for name in "abcd":
+        (project / name).write_text(name)
+    sync(project)
+    subprocess.run("rm a; rm b; rm c d; rmdir ../project", shell=True, cwd=project, check=True)
+    call("trash", "restore", project)
+    assert sorted(os.listdir(project)) == ["c", "d"]
+    call("trash", "restore", project, "--within", "1h")
+    assert sorted(os.listdir(project)) == ["a", "b", "c", "d"]
+
+
+def test_the_trash_shows_the_deletions_of_its_own_mount_at_once(standing):
+    here, _ = standing.pair()
+    point = next(one for one in here.parents if one.is_mount())
+    for text in ("old", "new", "newer"):
+        (here / "file").write_text(text)
+        sync(here)
+        (here / "file").unlink()
+        hour = max(
+            (point / ".trash").iterdir(),
+            key=lambda one: one.name[:14] + "~" * ("~" not in one.name),
+        )
+        assert (hour / here.relative_to(point) / "file").read_text() == text

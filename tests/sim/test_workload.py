@@ -137,11 +137,11 @@ class LocalFileSystem:
         return self._known(parent, name)
 
     @translated
-    def unlink(self, parent, name):
+    def unlink(self, parent, name, process=0):
         os.unlink(name, dir_fd=self._held[parent])
 
     @translated
-    def rmdir(self, parent, name):
+    def rmdir(self, parent, name, process=0):
         os.rmdir(name, dir_fd=self._held[parent])
 
     @translated

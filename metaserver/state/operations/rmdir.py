@@ -10,7 +10,7 @@ from ..tables.dentries import printable
 from .checks import check_name, check_no_mount_point, check_no_snapshots
 from .registry import Perform, operation
 from .trash import discard
-from .unlink import remove
+from .unlink import removal
 
 
 @operation(RemoveDirectory)
@@ -29,4 +29,4 @@ def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) 
     if inode.size:
         raise TideError(Code.NOT_EMPTY, f"{where} has {inode.size} entries")
     check_no_snapshots(tables, inode, where)
-    return lambda context: remove(tables, directory, request.name, dentry, inode, context)
+    return removal(tables, directory, request.name, dentry, inode, payload)

@@ -5,6 +5,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Removed, Unlink
+from ....fs.messages.trash import process_in
 from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
@@ -28,16 +29,20 @@ def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
         raise TideError(
             Code.IS_A_DIRECTORY, f"{printable(request.name)} in directory {directory.number}"
         )
-    return lambda context: remove(tables, directory, request.name, dentry, inode, context)
+    return removal(tables, directory, request.name, dentry, inode, payload)
 
 
-def remove(
-    tables: Tables, directory: Inode, name: bytes, dentry: Dentry, inode: Inode, context: Context
-) -> Message:
+def removal(
+    tables: Tables, directory: Inode, name: bytes, dentry: Dentry, inode: Inode, payload: Buffer
+) -> Perform:
     """Remove the name, and answer with the new attributes."""
-    tables.trash.lost_name(directory, name, dentry, context)
-    tables.names.remove(directory, name, dentry, context.time_ns)
-    tables.inodes.lose_name(inode, context)
-    tables.inodes.put(inode)
-    tables.inodes.put(directory)
-    return Removed(inode.attributes(), directory.attributes())
+
+    def perform(context: Context) -> Message:
+        tables.trash.lost_name(directory, name, dentry, context, process=process_in(payload))
+        tables.names.remove(directory, name, dentry, context.time_ns)
+        tables.inodes.lose_name(inode, context)
+        tables.inodes.put(inode)
+        tables.inodes.put(directory)
+        return Removed(inode.attributes(), directory.attributes())
+
+    return perform

@@ -111,6 +111,7 @@ class Trash:
         context: Context,
         *,
         is_replaced: bool = False,
+        process: int = 0,
     ) -> None:
         """A name is about to be removed from a directory, or to be given to another inode."""
         volume = directory.volume
@@ -119,7 +120,7 @@ class Trash:
         self.bins.lost_name(directory, name, dentry, context, is_kept=is_kept and not has_tree)
         if is_kept and has_tree:
             inode = self._inodes.require(dentry.inode)
-            self.tree.add(directory, name, inode, context, is_replaced=is_replaced)
+            self.tree.add(directory, name, inode, context, is_replaced=is_replaced, process=process)
 
     def take(self, inode: Inode) -> bool:
         """Whether the trash has a name for an orphan that no session has open. Then it stays."""

@@ -64,6 +64,8 @@ class TrashDirectory(msgspec.Struct):
     """The cluster's time when the source was removed; 0: it only leads to deleted names."""
     restored_as: int = 0
     """The inode that its entries are being restored to; 0: none."""
+    process: int = 0
+    """The process that removed the source; 0: unknown."""
 
 
 class TrashEntry(NamedTuple):
@@ -77,6 +79,8 @@ class TrashEntry(NamedTuple):
     is_replaced: bool = False
     original: bytes = b""
     """Of an earlier version: the name that was deleted."""
+    process: int = 0
+    """The process that deleted it; 0: unknown. A directory has it in its own record."""
 
 
 class Hour(NamedTuple):

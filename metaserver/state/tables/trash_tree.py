@@ -51,6 +51,8 @@ class TrashTree:
         """The records of the directories whose paths the entry ``_recorded_in`` has walked. So a
         batch of deletions walks each path once."""
         self._recorded_in = 0
+        self._deletions = 0
+        """In that entry. Each adds a nanosecond, so that the times in a batch keep their order."""
 
     # --- reading
 
@@ -142,21 +144,31 @@ class TrashTree:
     # --- deletions
 
     def add(
-        self, directory: Inode, name: bytes, inode: Inode, context: Context, *, is_replaced: bool
+        self,
+        directory: Inode,
+        name: bytes,
+        inode: Inode,
+        context: Context,
+        *,
+        is_replaced: bool,
+        process: int,
     ) -> None:
         """Record a name that is about to be removed from a directory."""
         here = self._record_of(directory, context)
         if here is None:
             return
+        deleted_ns = context.cluster_ns + self._deletions
+        self._deletions += 1
         self._save_times(here, directory)
         here.source_change = directory.change + 1
         if inode.kind is Kind.DIRECTORY:
             removed = self._directory_for(here, name, inode, context)
             self._save_times(removed, inode)
-            removed.deleted_ns, removed.ctime_ns = context.cluster_ns, context.wall_ns
+            removed.deleted_ns, removed.ctime_ns = deleted_ns, context.wall_ns
+            removed.process = process
             self.put(removed)
         else:
-            entry = TrashEntry(inode.number, False, 0, context.cluster_ns, is_replaced)
+            entry = TrashEntry(inode.number, False, 0, deleted_ns, is_replaced, process=process)
             self._link(inode, here, self._enter(here, name, entry), context)
         self.put(here)
         self._note_deletion(here, context)
@@ -169,7 +181,7 @@ class TrashTree:
         """The record of a directory in this hour, with all above it. None: the state is damaged,
         and the directory cannot be reached."""
         if self._recorded_in != context.log_index:
-            self._recorded_in = context.log_index
+            self._recorded_in, self._deletions = context.log_index, 0
             self.forget_paths()
         path: dict[int, tuple[bytes, Inode]] = {}
         while (here := self._known(directory)) is None and directory.number != directory.volume:

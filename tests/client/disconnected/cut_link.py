@@ -76,8 +76,8 @@ class Link:
     async def call(self, request, payload=(), *, session=None):
         return (await self.exchange(request, payload, session=session))[0]
 
-    def start(self, request):
-        return self.call(request)
+    def start(self, request, payload=()):
+        return self.call(request, payload)
 
     def start_exchange(self, request):
         return self.exchange(request)
