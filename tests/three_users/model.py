@@ -1,0 +1,209 @@
+"""The tree, its snapshots and its trash, by POSIX and docs/semantics.md. Pure.
+
+The trash is a flat list of deletions. Hours and numbered versions are left out, because they depend
+on the clock; ``comparison.py`` assigns each deletion its place in ``.trash``.
+"""
+
+from collections.abc import Iterator
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+Path = tuple[str, ...]
+
+READ, WRITE, SEARCH = 4, 2, 1
+TEAM: Path = ("team",)
+VOLUMES: tuple[Path, ...] = ((), TEAM)
+
+
+class User(NamedTuple):
+    uid: int
+    gid: int
+
+
+ROOT = User(0, 300)
+USERS = (User(1001, 100), User(1002, 100), User(1003, 200))
+
+
+class Acl(NamedTuple):
+    """An ACL with one named user. Its mask is in the mode."""
+
+    uid: int
+    user_bits: int
+    group_bits: int
+
+
+class Permissions(NamedTuple):
+    uid: int
+    gid: int
+    mode: int
+    acl: Acl | None = None
+
+    def effective(self) -> "Permissions":
+        """Linux ignores an ACL whose mask is empty."""
+        return self if self.mode & 0o070 else self._replace(acl=None)
+
+    def allow(self, user: User, wanted: int) -> bool:
+        """The access check of acl(5)."""
+        acl, mask = self.effective().acl, self.mode >> 3
+        if user == ROOT:
+            return True
+        if user.uid == self.uid:
+            bits = self.mode >> 6
+        elif acl is not None and user.uid == acl.uid:
+            bits = acl.user_bits & mask
+        elif user.gid == self.gid:
+            bits = mask if acl is None else acl.group_bits & mask
+        else:
+            bits = self.mode
+        return bits & wanted == wanted
+
+
+Chain = tuple[Permissions, ...]
+"""The permissions along a path, from its first directory to its last name."""
+
+
+def allows(chain: Chain, user: User, wanted: int) -> bool:
+    """Whether a user reaches the end of a path, and has the wanted permissions there."""
+    return all(one.allow(user, SEARCH) for one in chain[:-1]) and chain[-1].allow(user, wanted)
+
+
+@dataclass(eq=False)
+class Node:
+    """A directory if it has ``entries``, otherwise a file."""
+
+    permissions: Permissions
+    entries: "dict[str, Node] | None" = None
+    data: bytes = b""
+    writes: int = 0
+    snapshots: "dict[str, Node]" = field(default_factory=dict)
+    inode: int | None = None
+    """The number that the file system has reported. A file keeps it through the trash."""
+    deleted_as: tuple[Permissions, int] | None = None
+    """``permissions`` and ``writes`` of a file when the first of its names entered the trash."""
+
+    @property
+    def is_directory(self) -> bool:
+        return self.entries is not None
+
+    def walk(self, path: Path = ()) -> "Iterator[tuple[Path, Node]]":
+        """The node and everything below it, each directory before its entries."""
+        yield path, self
+        for name, below in sorted((self.entries or {}).items()):
+            yield from below.walk((*path, name))
+
+
+@dataclass(eq=False)
+class Deletion:
+    """One name in the trash. ``above`` and ``parents`` describe the directories from the root of
+    the volume on, at the moment of the deletion."""
+
+    path: Path
+    node: Node
+    above: Chain
+    parents: tuple[Node, ...]
+    is_replaced: bool
+
+    @property
+    def permissions(self) -> Permissions:
+        node = self.node
+        if node.is_directory or node.deleted_as == (node.permissions, node.writes):
+            return node.permissions
+        return node.permissions._replace(mode=node.permissions.mode & 0o700)
+
+
+def volume_of(path: Path) -> Path:
+    return TEAM if is_within(path, TEAM) else ()
+
+
+def is_within(path: Path, directory: Path) -> bool:
+    return path[: len(directory)] == directory
+
+
+class Model:
+    """Two volumes, whose roots everybody may write to at first."""
+
+    def __init__(self) -> None:
+        everybody = Permissions(*ROOT, 0o777)
+        self.root = Node(everybody, {TEAM[0]: Node(everybody, {})})
+        self.has_trash = False
+        self.trash: list[Deletion] = []
+        self.trash_directories: set[tuple[Path, Chain]] = set()
+        """The directories that have led to a deletion. They may stay when they are empty."""
+
+    def along(self, path: Path) -> list[Node]:
+        nodes = [self.root]
+        for name in path:
+            nodes.append(nodes[-1].entries[name])
+        return nodes
+
+    def at(self, path: Path) -> Node:
+        return self.along(path)[-1]
+
+    def find(self, path: Path) -> Node | None:
+        return dict(self.root.walk()).get(path)
+
+    def chain(self, path: Path) -> Chain:
+        return tuple(node.permissions for node in self.along(path))
+
+    def links(self, file: Node) -> int:
+        return sum(node is file for _, node in self.root.walk())
+
+    def put(self, path: Path, node: Node) -> None:
+        """Give a node a name. The file that had the name goes to the trash."""
+        if self.find(path) is not None:
+            self.record(self.deletion(path, is_replaced=True))
+        self.at(path[:-1]).entries[path[-1]] = node
+
+    def take(self, path: Path) -> Node:
+        """Remove a name, as a rename does."""
+        return self.at(path[:-1]).entries.pop(path[-1])
+
+    def delete(self, path: Path) -> None:
+        self.record(self.deletion(path, is_replaced=False))
+        self.take(path)
+
+    def deletion(self, path: Path, *, is_replaced: bool) -> Deletion:
+        """The deletion of a name, if it happened now."""
+        *parents, node = self.along(path)[len(volume_of(path)) :]
+        above = tuple(one.permissions for one in parents)
+        return Deletion(path, node, above, tuple(parents), is_replaced)
+
+    def record(self, deletion: Deletion) -> None:
+        if not self.has_trash:
+            return
+        node = deletion.node
+        node.deleted_as = node.deleted_as or (node.permissions, node.writes)
+        self.trash.append(deletion)
+        chain = (*deletion.above, node.permissions) if node.is_directory else deletion.above
+        start = len(volume_of(deletion.path))
+        for depth in range(len(chain)):
+            self.trash_directories.add((deletion.path[: start + depth], chain[: depth + 1]))
+
+    def purge(self, deletion: Deletion) -> None:
+        self.trash.remove(deletion)
+        if not any(one.node is deletion.node for one in self.trash):
+            deletion.node.deleted_as = None
+
+    def restore(self, deletion: Deletion, path: Path) -> None:
+        """A file is linked again; a directory is created anew, without entries."""
+        node = deletion.node
+        self.purge(deletion)
+        self.put(path, Node(node.permissions, {}) if node.is_directory else node)
+
+    def deleted_within(self, path: Path) -> list[Deletion]:
+        """The deletions at and below a path, in its volume, the oldest first."""
+        return [
+            one
+            for one in self.trash
+            if is_within(one.path, path) and volume_of(one.path) == volume_of(path)
+        ]
+
+    def snapshot(self, path: Path, name: str) -> None:
+        """In place of another volume a snapshot has an empty directory."""
+        copy = deepcopy(self.at(path))
+        if not path:
+            copy.entries[TEAM[0]].entries.clear()
+        for _, node in copy.walk():
+            node.snapshots = {}
+        self.at(path).snapshots[name] = copy

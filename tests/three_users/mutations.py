@@ -1,0 +1,50 @@
+"""Faults that are put into the metaserver on purpose, to show that the comparison finds them.
+
+Each one takes a function like ``setattr``.
+"""
+
+from msgspec.structs import replace
+from tidefs.metaserver.state import snapshot_reads
+from tidefs.metaserver.state.tables.trash import Trash
+from tidefs.metaserver.state.tables.trash_tree import TrashTree
+
+
+def trash_ignores_a_change_of_permissions(patch):
+    """A directory in the trash keeps the permissions of its first deletion."""
+    directory_for = TrashTree._directory_for
+
+    def broken(self, parent, name, source, context):
+        entry = self.find(parent, name)
+        found = self._stored(entry.target) if entry and entry.is_directory else None
+        if found is not None and found.source == source.number:
+            return found
+        return directory_for(self, parent, name, source, context)
+
+    patch(TrashTree, "_directory_for", broken)
+
+
+def trash_shows_changed_files_to_everybody(patch):
+    patch(TrashTree, "is_unchanged", lambda *_: True)
+
+
+def trash_omits_replaced_files(patch):
+    lost_name = Trash.lost_name
+
+    def broken(*arguments, is_replaced=False):
+        if not is_replaced:
+            lost_name(*arguments)
+
+    patch(Trash, "lost_name", broken)
+
+
+def snapshots_are_listed_for_everybody(patch):
+    attributes = snapshot_reads._attributes
+    patch(snapshot_reads, "_attributes", lambda *given: replace(attributes(*given), mode=0o555))
+
+
+MUTATIONS = (
+    trash_ignores_a_change_of_permissions,
+    trash_shows_changed_files_to_everybody,
+    trash_omits_replaced_files,
+    snapshots_are_listed_for_everybody,
+)
