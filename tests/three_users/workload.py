@@ -87,6 +87,8 @@ class Workload:
         self._steps: list[str] = []
         self._unsent: list[Node] = []
         """Nodes with a name that the servers may not have yet."""
+        self._deleting: set[int] = set()
+        """The mounts that may have deletions in their write-back logs."""
 
     async def prepare(self) -> None:
         """Give the roots of the volumes the permissions of the model."""
@@ -191,10 +193,18 @@ class Workload:
         self._steps.append("sync")
         await self._system.sync()
         self._unsent.clear()
+        self._deleting.clear()
 
     async def _before_deletion(self, path: Path) -> None:
         """A name that is created and removed within one write-back log need not reach the trash."""
         if self.model.find(path) in self._unsent:
+            await self._sync()
+        self._deleting.add(self._mount)
+
+    async def _before_change(self, path: Path) -> None:
+        """A change of a directory may overtake the deletions of a mount that has reconnected
+        (docs/semantics.md, "Known exceptions")."""
+        if self.model.at(path).is_directory and self._deleting - {self._mount}:
             await self._sync()
 
     async def _trash(self) -> Trash:
@@ -298,6 +308,7 @@ class Workload:
         new_path = self._target(DIRECTORY_NAMES, volume_of(path))
         if is_within(new_path, path):
             raise ImpossibleError
+        await self._before_change(path)
         names = self._may_change_names(path, new_path)
         itself = self._may(WRITE if path[:-1] != new_path[:-1] else 0, path)
         await self._call(lambda user: names(user) and itself(user), "rename", path, new_path)
@@ -328,11 +339,13 @@ class Workload:
         node = self.model.at(path)
         modes = DIRECTORY_MODES if node.is_directory else FILE_MODES
         mode = self._pick(VOLUME_MODES if path in VOLUMES else modes)
+        await self._before_change(path)
         await self._call(self._owns(path), "chmod", path, mode)
         node.permissions = node.permissions._replace(mode=mode)
 
     async def _chown(self) -> None:
         path, owner = self._any_path(), self._pick(USERS)
+        await self._before_change(path)
         await self._call_as(ROOT, "chown", path, owner)
         node = self.model.at(path)
         node.permissions = node.permissions._replace(uid=owner.uid, gid=owner.gid)
@@ -342,6 +355,7 @@ class Workload:
         node = self.model.at(path)
         acl = Acl(self._pick(USERS).uid, self._pick((0, 1, 5, 7)), self._pick((0, 5, 7)))
         new = node.permissions._replace(mode=node.permissions.mode | 0o050, acl=acl)
+        await self._before_change(path)
         await self._call(self._owns(path), "set_xattr", path, ACCESS, encode_acl(new))
         node.permissions = new
 
