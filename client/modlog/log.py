@@ -85,6 +85,13 @@ class Record:
         return self.after[0].inode if isinstance(self.request, MAKING) else 0
 
     @property
+    def deletes(self) -> bool:
+        """Whether it removes a name, or gives it to another inode."""
+        if isinstance(self.request, Rename):
+            return len(self.after) > 3
+        return isinstance(self.request, Unlink | RemoveDirectory)
+
+    @property
     def changes_owner(self) -> bool:
         """Whether it gives its inode another user or group."""
         before, after = self.before, self.after[0]
@@ -184,6 +191,8 @@ class ModificationLog:
         self.bytes = 0
         self.taken = 0
         """How many changes have left the log."""
+        self._deletions_end = 0
+        """``end`` after the last deletion."""
 
     @property
     def end(self) -> int:
@@ -195,6 +204,8 @@ class ModificationLog:
         self._records.append(record)
         self.count += 1
         self.bytes += len(record.payload)
+        if record.deletes:
+            self._deletions_end = self.end
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
@@ -227,6 +238,10 @@ class ModificationLog:
     def touches(self, inode: int) -> bool:
         """Whether the log has a change of the inode."""
         return inode in self._touched
+
+    def has_deletions(self) -> bool:
+        """Whether the log removes or replaces a name."""
+        return self.taken < self._deletions_end
 
     def is_new(self, inode: int) -> bool:
         """Whether the inode is created by the log, so that no server knows it."""

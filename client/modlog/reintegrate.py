@@ -148,6 +148,7 @@ class Reintegrator:
         self._renumbered = renumbered
         self._log = changes
         self.touches = changes.touches
+        self.has_deletions = changes.has_deletions
         self.is_new = changes.is_new
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)

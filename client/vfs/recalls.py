@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Iterable
 
 import trio
 
+from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.limits import WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
@@ -59,6 +60,7 @@ class Recalls:
         them is in progress; None: nothing is."""
         busy = []
         known_here_only = BUDGETS in inodes and self._reintegrator.give_up_budgets()
+        known_here_only = known_here_only or self._may_lead_to_deletions(inodes)
         for inode in inodes:
             self._local_changes.recalled(inode)
             known_here_only = known_here_only or self._reintegrator.touches(inode)
@@ -78,6 +80,15 @@ class Recalls:
         if busy or known_here_only:
             return self._give_back_promises(busy, inodes, forgotten)
         return forgotten
+
+    def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
+        """Whether one of the inodes may be a directory above a deletion in the log. The trash
+        records the names and permissions that these have when the deletion arrives, so it must
+        arrive before another client changes them."""
+        return self._reintegrator.has_deletions() and any(
+            known is None or known.attributes.kind is Kind.DIRECTORY
+            for known in map(self._attributes.peek, inodes)
+        )
 
     async def _give_back_promises(
         self, files: list[File], inodes: list[int], forgotten: Awaitable[None] | None
