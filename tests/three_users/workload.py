@@ -63,6 +63,8 @@ WEIGHTS = {
     "purge": 1,
 }
 COMMAND_WEIGHTS = {"trash_restore": 3, "trash_empty": 1, "snapshot_restore": 2}
+FIRST_WEIGHT = 10
+"""That of an operation until it has run once."""
 
 Rule = Callable[[User], bool]
 """Who may make a change."""
@@ -108,8 +110,9 @@ class Workload:
         """One operation. A mount is used for several in a row, so that it writes them back."""
         if self._random.random() < 0.15:
             self._mount = 1 - self._mount
+        weights = [one if self.counts[name] else FIRST_WEIGHT for name, one in self._weights.items()]
         while True:
-            (name,) = self._random.choices([*self._weights], [*self._weights.values()])
+            (name,) = self._random.choices([*self._weights], weights)
             try:
                 with self._explained():
                     await getattr(self, f"_{name}")()
