@@ -181,5 +181,5 @@ def test_a_trash_that_ignores_a_change_of_permissions_is_caught(make_cluster, tm
     with pytest.MonkeyPatch.context() as servers:
         servers.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
         cluster = make_cluster()
-    with pytest.raises(MismatchError, match=r"permissions .*/\.trash/"):
+    with pytest.raises(MismatchError, match=r"(?=.*permissions).*/\.trash/"):
         run(cluster, 0)

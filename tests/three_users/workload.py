@@ -110,7 +110,9 @@ class Workload:
         """One operation. A mount is used for several in a row, so that it writes them back."""
         if self._random.random() < 0.15:
             self._mount = 1 - self._mount
-        weights = [one if self.counts[name] else FIRST_WEIGHT for name, one in self._weights.items()]
+        weights = [
+            one if self.counts[name] else FIRST_WEIGHT for name, one in self._weights.items()
+        ]
         while True:
             (name,) = self._random.choices([*self._weights], weights)
             try:
