@@ -26,7 +26,7 @@ from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.versions import UNCHANGED_IN_TRASH
 
-SIGNED = frozenset({(ListDamage, "number"), (Access, "volume")})
+SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (Made, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
 NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256
