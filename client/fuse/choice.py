@@ -72,8 +72,8 @@ def _pyfuse3_problem() -> str | None:
         importlib.import_module("pyfuse3")
     except ImportError as error:
         return (
-            f"pyfuse3 cannot be imported ({error}): install gcc, pkg-config and libfuse3-dev, then"
-            " `pip install pyfuse3`"
+            f"pyfuse3 cannot be imported ({error}): install gcc, pkg-config, python3-dev and"
+            " libfuse3-dev, then `pip install pyfuse3`"
         )
     return None
 

@@ -42,7 +42,10 @@ class Found(NamedTuple):
 
 def resolved(path: Path) -> Path:
     """The absolute path without symbolic links above its last name. It need not exist."""
-    path = Path(os.path.abspath(path))
+    try:
+        path = Path(os.path.abspath(path))
+    except FileNotFoundError:  # the working directory itself was deleted
+        path = Path(os.path.normpath(os.path.join(os.environ.get("PWD", "/"), path)))
     return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
 
 
@@ -80,7 +83,7 @@ def _top_above(path: Path) -> Path | None:
     sync_directory(existing)
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
-            if _is_trash(top := directory / os.fsdecode(name)):
+            if is_trash(top := directory / os.fsdecode(name)):
                 return top
         if directory == point:
             break
@@ -97,7 +100,8 @@ def sync_directory(directory: Path) -> None:
             os.close(descriptor)
 
 
-def _is_trash(directory: Path) -> bool:
+def is_trash(directory: Path) -> bool:
+    """Whether a directory is in the trash, or is its top."""
     try:
         os.getxattr(directory, INDEX_XATTR + b"0", follow_symlinks=False)
     except OSError as error:

@@ -15,8 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...fs import linux
+from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from .restoring import UNFINISHED
-from .trash import Item, sync_directory
+from .trash import Item, is_trash, sync_directory
 
 PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` stands still."""
@@ -77,7 +78,23 @@ def _above(item: Item) -> Iterator[Item]:
 
 
 def _is_directory(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink()
+    return path.is_dir() and not path.is_symlink() and not _is_virtual(path)
+
+
+def _is_virtual(path: Path) -> bool:
+    return path.name == os.fsdecode(TRASH_NAME) and is_trash(path)
+
+
+def create_real_trash(chosen: Sequence[Item]) -> bool:
+    """Create the user's own ``.trash`` if it is to be restored where the trash has that name.
+    True: the trash has its other name now, so the paths of all items are outdated."""
+    for item in (above for one in chosen for above in (one, *_above(one))):
+        if item.entry.is_directory and _is_virtual(target := item.original):
+            target.chmod(0o700)
+            alias = target.with_name(os.fsdecode(TRASH_ALIAS))
+            _copy_attributes(alias / item.path.relative_to(target), target)
+            return True
+    return False
 
 
 def _copy_attributes(source: Path, target: Path) -> None:

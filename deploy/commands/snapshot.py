@@ -22,7 +22,11 @@ from ..exits import Exit, Failure
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
-_REMEDIES = {errno.EDQUOT: "delete files or have the quota raised,", errno.ENOSPC: "free space"}
+_REMEDIES = {
+    errno.EDQUOT: "delete files or have the quota raised,",
+    errno.ENOSPC: "free space",
+    errno.EPERM: "become the owner of the files (root has no privileges on a machine with --user),",
+}
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path))
 

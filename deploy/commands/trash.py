@@ -14,7 +14,7 @@ import click
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.trash import Found, Item, resolved, search
-from ..admin.trash_restoring import TreeRestoring, select
+from ..admin.trash_restoring import TreeRestoring, create_real_trash, select
 from ..console import count, on_one_line, say, table
 from ..exits import Exit, Failure
 
@@ -87,6 +87,9 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
         found = _search(path)
         within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
         chosen = select(found.items, path, within_s=within_s)
+        if target == path and create_real_trash(chosen):
+            found = _search(path)
+            chosen = select(found.items, path, within_s=within_s)
     if not chosen:
         raise Failure(
             Exit.WRONG,

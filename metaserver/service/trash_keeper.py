@@ -88,7 +88,11 @@ class TrashKeeper:
                 if oldest and self._is_idle():
                     await self._driver.perform(Noop())
                 for one, reason in self._due(oldest):
-                    log.info("the oldest hour of trash in volume %d %s", one.volume, reason)
+                    volumes = self._state.tables.volumes
+                    if not volumes.exists(one.volume):
+                        continue  # it was removed during the previous purge
+                    name = volumes.get(one.volume).name
+                    log.info("the oldest hour of trash in volume %s %s", name, reason)
                     await self._driver.perform(one.purge)
                     self._purged()
                     self._purged_s = trio.current_time()

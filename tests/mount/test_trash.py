@@ -235,6 +235,12 @@ def test_a_tree_with_its_own_trash_is_copied_to_the_top_of_a_volume(make_cluster
     call("trash", "restore", point / "deleted")
     assert (point / "deleted").read_text() == "deleted"
 
+    (point / ".trash").chmod(0o750)
+    subprocess.run(["rm", "-r", point / ".trash"], check=True)
+    call("trash", "restore", point / ".trash")
+    assert [one.read_text() for one in (point / ".trash").iterdir()] == ["note"]
+    assert (point / ".trash").stat().st_mode & 0o777 == 0o750
+
 
 def sync(directory):
     descriptor = os.open(directory, os.O_DIRECTORY)

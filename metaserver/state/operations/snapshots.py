@@ -36,13 +36,13 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
         raise TideError(
             Code.EXISTS, f"directory {directory.number} has a snapshot {printable(request.name)}"
         )
-    numbers = _numbers(tables)
+    _check_room(tables)
 
     def perform(context: Context) -> Message:
         _names_changed(tables, directory)
         record = SnapshotRecord(
             context.log_index,
-            _next_number(tables, numbers),
+            _next_number(tables),
             directory.number,
             request.name,
             context.time_ns,
@@ -137,8 +137,8 @@ def _names_changed(tables: Tables, directory: Inode) -> None:
     tables.inodes.put(directory)
 
 
-def _numbers(tables: Tables) -> range:
-    """The range that has the number of a new snapshot. NO_SPACE when there can be no other one."""
+def _check_room(tables: Tables) -> None:
+    """NO_SPACE when there can be no other snapshot."""
     snapshots = tables.history.list
     count = len(snapshots.living)
     most = SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX_UNMIGRATED
@@ -146,23 +146,31 @@ def _numbers(tables: Tables) -> range:
         raise TideError(
             Code.NO_SPACE, f"there are {most} snapshots, which is the most: remove some"
         )
-    if count - snapshots.extended < len(_FIRST_NUMBERS):
-        return _FIRST_NUMBERS
-    if tables.totals.next_inode > EXTENDED_INODE_END:
+    is_full = count - snapshots.extended >= len(_FIRST_NUMBERS)
+    if is_full and tables.totals.next_inode > EXTENDED_INODE_END:
         raise TideError(
             Code.NO_SPACE,
             f"with inode numbers above {EXTENDED_INODE_END} there are only"
             f" {len(_FIRST_NUMBERS)} snapshot numbers, and all are in use: remove the oldest"
             " snapshots",
         )
-    return _EXTENDED_NUMBERS
 
 
-def _next_number(tables: Tables, numbers: range) -> int:
-    """One that was not in use for long: programs and clients may remember inode numbers."""
+def _next_number(tables: Tables) -> int:
+    """One that was not in use for long: programs and clients may remember inode numbers.
+
+    The numbers form a cycle. It includes the extended range if half of the first range is in use,
+    which the limit before the migration rules out.
+    """
     number = tables.totals.snapshot
+    may_extend = tables.totals.next_inode <= EXTENDED_INODE_END
+    is_crowded = len(tables.history.list.living) > len(_FIRST_NUMBERS) // 2
     while True:
-        number = number + 1 if number + 1 in numbers else numbers.start
+        number += 1
+        if number == _FIRST_NUMBERS.stop and may_extend and is_crowded:
+            number = _EXTENDED_NUMBERS.start
+        elif not (number in _FIRST_NUMBERS or (may_extend and number in _EXTENDED_NUMBERS)):
+            number = _FIRST_NUMBERS.start
         if tables.history.list.numbered(number) is None:
             tables.totals.snapshot = number
             return number

@@ -184,7 +184,10 @@ def test_extended_numbers_are_used_only_when_the_first_ones_are_taken(new_cluste
     write(cluster, inode, b"new")
     found = ask(cluster.state, meta.Lookup(in_snapshot(cluster.state, b"%d" % TRASH), b"file"))
     assert ask(cluster.state, meta.GetContent(found.message.attributes.inode, 0)).payload == b"old"
+    cluster.do(RemoveSnapshot(1, b"5"))
+    assert cluster.do(CreateSnapshot(1, b"later")).number == NUMBER_END + 2, "5 is not reused yet"
     cluster.do(RaiseNumbers(EXTENDED_INODE_END + 1, 0))
+    assert cluster.do(CreateSnapshot(1, b"5")).number == 5
     assert "inode numbers" in cluster.apply(CreateSnapshot(1, b"more")).detail
     cluster.do(RemoveSnapshot(1, b"7"))
     assert cluster.do(CreateSnapshot(1, b"more")).number == 7
