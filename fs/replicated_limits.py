@@ -31,8 +31,8 @@ PROPAGATED_AT_ONCE = 400  # directories
 RESTORED_AT_ONCE = 64  # names from the trash
 
 # Snapshots.
-SNAPSHOTS_MAX = 16_000
-SNAPSHOTS_MAX_UNMIGRATED = 1_000  # without the index, a read visits each later snapshot
+INDEXED_SNAPSHOTS_MAX = 16_000
+SNAPSHOTS_MAX = 1_000  # without the index, a read visits each later snapshot
 VERSIONS_AT_ONCE = 250  # preserved records that one entry indexes, passes on or deletes
 REACH_STEPS_MAX = 256  # present and preserved names of a file and of its ancestors
 SCHEDULED_MAX = 400  # of a kind, and of one directory

@@ -17,7 +17,7 @@ from ...fs.limits import CONFIRMED_MAX
 from ...fs.messages import locks, meta, modlog, promises
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request, as_sent
-from ...fs.replicated_limits import OVERWRITTEN_MAX, READINGS_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.replicated_limits import READINGS_MAX
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, split
 from ..sessions.counted_marks import NO_SESSION
 from ..sessions.session_manager import SessionManager
@@ -25,6 +25,7 @@ from ..state.ancestry import LINKED_DIRECTORIES_MAX
 from ..state.machine import State
 from ..state.path_rights import PathRights
 from ..state.rights import Rights, inodes_of
+from .validation import validate
 
 LINKS_REMEMBERED_MAX = 100_000
 VERIFIED_MAX = 1_024
@@ -138,10 +139,9 @@ class PathAuthorization:
         self, paths: PathRights, access: Access, request: modlog.Reintegrate, session: int
     ) -> modlog.Reintegrate:
         """No change opens a path for a later one, so all are judged by the present state."""
+        validate(request)
         log = self._state.tables.modlogs.require(request.log)
         changes, overwritten = request.changes, request.overwritten
-        if len(changes) > REINTEGRATED_AT_ONCE_MAX or len(overwritten) > OVERWRITTEN_MAX:
-            raise TideError(Code.TOO_LARGE, f"batch {request.batch} of log {request.log}")
         new = range(log.next_inode, log.end_inode)
 
         def has_path(inode: int) -> bool:

@@ -149,7 +149,9 @@ def _test_for(info: inspect.Type) -> _IsNegative | None:
     if isinstance(info, inspect.ListType | inspect.VarTupleType):
         test = _test_for(info.item_type)
         return None if test is None else lambda items: any(map(test, items))
-    is_composite = isinstance(info, inspect.StructType | inspect.UnionType | inspect.TupleType)
+    is_composite = isinstance(
+        info, inspect.StructType | inspect.UnionType | inspect.TupleType | inspect.NamedTupleType
+    )
     return _holds_negative if is_composite else None
 
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 
 from ...fs.codec import pack, unpack
-from ...fs.replicated_limits import SNAPSHOTS_MAX_UNMIGRATED, VERSIONS_AT_ONCE
+from ...fs.replicated_limits import SNAPSHOTS_MAX, VERSIONS_AT_ONCE
 from . import keys
 from .kv import KeyValue
 from .records import Totals
@@ -103,7 +103,7 @@ class History:
 
     def end_all(self, volume: int) -> None:
         """Remove the snapshots of a volume. ``sweep`` removes those that are too many for now."""
-        for epoch in self.list.of_volume(volume)[-SNAPSHOTS_MAX_UNMIGRATED:]:
+        for epoch in self.list.of_volume(volume)[-SNAPSHOTS_MAX:]:
             self.end(self.list.at(epoch))
         key = keys.numbered(keys.ENDING_SNAPSHOTS, volume)
         if self.list.of_volume(volume):

@@ -255,7 +255,7 @@ def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
     mounted = call("mount", embedded.folder, point, *options, release=stage)
     (point / "file").write_text("written")
     assert [one["driver"] for one in embedded.status()["mounts"]] == ["kernel"]
-    warnings = [line for line in mounted.stderr.splitlines() if "pyfuse3" in line]
+    warnings = [line for line in mounted.stderr.splitlines() if line.startswith("warning")]
     assert len(warnings) == (1 if options else 0)
     for warning in warnings:
         assert "using the kernel driver" in warning

@@ -41,6 +41,7 @@ ACL = acl.encode(
 LENGTHS = (0, 2, 65, 257, 1_025, 20_000)
 _DIRECTORIES = {"parent", "new_parent", "directory", "root", "volume"}
 _INODES = {"inode", "inodes", "source", "open_inodes", "claims", "overwritten"}
+_RECORDS = inspect.StructType | inspect.NamedTupleType
 _SMALL = {
     *("first", "index", "flags", "serial", "fence", "base"),
     *("cookie", "umask", "start", "ended", "device", "offset"),
@@ -122,6 +123,8 @@ class Hostile:
             length = sum(made.payload_bytes for made in request.changes)
         elif isinstance(request, chunk.WriteChunk):
             length = 10
+        elif isinstance(request, meta.Unlink | meta.RemoveDirectory):
+            length = self._numbers.choice((0, 4))
         if not 0 <= length <= 100_000 or self._numbers.random() < 0.03:
             length = self._numbers.choice((0, 1, INLINE_MAX_BYTES + 1))
         return b"h" * length
@@ -194,7 +197,7 @@ class Hostile:
         choose = self._numbers.choice
         if isinstance(info, inspect.UnionType):
             return self._plausible(name, choose(info.types), subject, leaves)
-        if isinstance(info, inspect.StructType):
+        if isinstance(info, _RECORDS):
             return self._nested(info, subject, leaves)
         if isinstance(info, inspect.ListType | inspect.VarTupleType | inspect.TupleType):
             return self._sequence(name, info, subject, leaves)
@@ -272,7 +275,7 @@ class Hostile:
         choose = self._numbers.choice
         if isinstance(info, inspect.UnionType):
             one = choose(info.types)
-            return plausible if isinstance(one, inspect.StructType) else self._hostile(one, None)
+            return plausible if isinstance(one, _RECORDS) else self._hostile(one, None)
         if isinstance(info, inspect.IntType):
             inode = choose(self._entries)[2].inode % views.EXTENDED_INODE_END
             view = choose((0, 1, 2, views.TRASH, views.TRASH + 1, *range(4_094, 4_098)))
@@ -284,7 +287,7 @@ class Hostile:
             return choose(TEXTS)
         if isinstance(info, inspect.ListType | inspect.VarTupleType):
             return self._hostile_list(info, plausible)
-        is_composite = isinstance(info, inspect.StructType | inspect.TupleType)
+        is_composite = isinstance(info, _RECORDS | inspect.TupleType)
         return plausible if is_composite else self._other(info)
 
     def _hostile_list(self, info, plausible):

@@ -180,5 +180,8 @@ async def test_a_write_only_file_is_appended_to_and_not_read(scene):
     assert await client.outcome(meta.GetLayout(inode, 0, 1, False)) is Code.ACCESS_DENIED
     read_lock = replace(turn, kind=locks.LockKind.RANGE, exclusive=False)
     assert await client.outcome(read_lock) is Code.ACCESS_DENIED
-    assert await client.outcome(replace(turn, inode=scene.private)) is Code.ACCESS_DENIED
-    assert await client.outcome(meta.Open(scene.private, 0)) is Code.ACCESS_DENIED
+    # Version 3 checks paths, and an inode without one is stale.
+    has_paths = scene.cluster.state.totals.migrated_index
+    refusal = Code.STALE_HANDLE if has_paths else Code.ACCESS_DENIED
+    assert await client.outcome(replace(turn, inode=scene.private)) is refusal
+    assert await client.outcome(meta.Open(scene.private, 0)) is refusal

@@ -169,11 +169,11 @@ class MemoryFileSystem:
         self.nodes[inode].links += 1
         return self.put(parent, name, self.nodes[inode])
 
-    def unlink(self, parent: int, name: bytes) -> None:
+    def unlink(self, parent: int, name: bytes, process: int = 0) -> None:
         self.child(parent, name).links -= 1
         del self.nodes[parent].names[name]
 
-    def rmdir(self, parent: int, name: bytes) -> None:
+    def rmdir(self, parent: int, name: bytes, process: int = 0) -> None:
         if self.child(parent, name).names:
             raise TideError(Code.NOT_EMPTY, repr(name))
         self.unlink(parent, name)

@@ -101,7 +101,8 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
     for name in ("chunk-1", "chunk-2", "chunk-3"):
         cluster.umount(point)
         cluster.down()
-        flip_a_bit(cluster.folder / name)
+        for one in (*damaged[-1:], name):  # the previous copy was not read, and is good again
+            flip_a_bit(cluster.folder / one)
         damaged.append(name)
         cluster.up()
         point = cluster.mount()
@@ -109,7 +110,7 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
         if ", block at " in (cluster.folder / name / "log").read_text():
             break
     told = wait_until(reported)
-    assert any(f"on {name}," in told[0] for name in damaged)
+    assert f"on {damaged[-1]}," in told[0]
     assert "offset" in told[0]
 
 

@@ -4,7 +4,7 @@ from ....fs.codec import Buffer, pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetSchedule, Snapshot
-from ....fs.replicated_limits import SCHEDULED_MAX, SNAPSHOTS_MAX, SNAPSHOTS_MAX_UNMIGRATED
+from ....fs.replicated_limits import INDEXED_SNAPSHOTS_MAX, SCHEDULED_MAX, SNAPSHOTS_MAX
 from ....fs.snapshot_inodes import EXTENDED_END, EXTENDED_INODE_END, INODE_END, NUMBER_END, TRASH
 from .. import keys
 from ..effects import ChunksDropped, Context
@@ -141,7 +141,7 @@ def _check_room(tables: Tables) -> None:
     """NO_SPACE when there can be no other snapshot."""
     snapshots = tables.history.list
     count = len(snapshots.living)
-    most = SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX_UNMIGRATED
+    most = INDEXED_SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX
     if count >= most:
         raise TideError(
             Code.NO_SPACE, f"there are {most} snapshots, which is the most: remove some"

@@ -5,7 +5,7 @@ epoch or a later one, and otherwise the present record.
 
 After the migration to cluster version 3 an index has the epochs of each key, so one seek finds that
 version. Versions from before the migration enter the index in the background. Until then their
-snapshots, which are at most SNAPSHOTS_MAX_UNMIGRATED, are visited one by one.
+snapshots, which are at most SNAPSHOTS_MAX, are visited one by one.
 """
 
 import heapq

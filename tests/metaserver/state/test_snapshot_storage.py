@@ -194,8 +194,8 @@ def test_extended_numbers_are_used_only_when_the_first_ones_are_taken(new_cluste
 
 
 def test_the_limit_rises_with_the_migration(new_cluster, monkeypatch):
-    monkeypatch.setattr(snapshots, "SNAPSHOTS_MAX_UNMIGRATED", 1)
-    monkeypatch.setattr(snapshots, "SNAPSHOTS_MAX", 2)
+    monkeypatch.setattr(snapshots, "SNAPSHOTS_MAX", 1)
+    monkeypatch.setattr(snapshots, "INDEXED_SNAPSHOTS_MAX", 2)
     cluster = new_cluster(version=2)
     cluster.do(CreateSnapshot(1, b"one"))
     assert cluster.refused(CreateSnapshot(1, b"two")) is Code.NO_SPACE
@@ -205,7 +205,7 @@ def test_the_limit_rises_with_the_migration(new_cluster, monkeypatch):
 
 
 def test_many_snapshots_go_with_their_volume_in_steps(monkeypatch, cluster):
-    monkeypatch.setattr(history, "SNAPSHOTS_MAX_UNMIGRATED", 2)
+    monkeypatch.setattr(history, "SNAPSHOTS_MAX", 2)
     volume = volume_in(cluster)
     for number in range(7):
         cluster.do(CreateSnapshot(volume, b"%d" % number))
