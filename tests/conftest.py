@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
@@ -189,7 +190,8 @@ class LiveCluster:
         which takes 0.4 s of processor time."""
         if self.release is not None:
             return json.loads(self.call("status", self.folder, "--json", check=False).stdout)
-        report, _ = look(Target(str(self.folder)))
+        with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
+            report, _ = thread.submit(look, Target(str(self.folder))).result()
         return json.loads(json.dumps(report.as_builtins()))
 
     def healthy(self):

@@ -110,7 +110,7 @@ class SnapshotXattrs:
 
     async def _call(self, request: Request[Any]) -> Message:
         if self._local is not None and self._local.emulates:
-            raise TideError(Code.UNAVAILABLE, "the mount works without servers: reconnect it first")
+            raise TideError(Code.UNAVAILABLE, "the mount is disconnected: reconnect it first")
         with trio.move_on_after(TIMEOUT_S):
             reply: Message = await self._meta.call(request)
             return reply

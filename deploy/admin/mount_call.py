@@ -39,7 +39,7 @@ def mount_of(path: str) -> tuple[str, str]:
 
 
 def is_disconnected(point: str) -> bool:
-    """Whether the mount at ``point`` is a ``coda`` mount that works without servers."""
+    """Whether the mount at ``point`` is a disconnected ``coda`` mount."""
     try:
         stats = json.loads(os.getxattr(point, STATS))
     except OSError:

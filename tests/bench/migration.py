@@ -5,6 +5,7 @@
 Times are CPU times of the thread that applies the entries, without Raft.
 """
 
+import gc
 import sys
 import tempfile
 import time
@@ -16,6 +17,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
 from tidefs.fs.messages.snapshots import SetTrash
+from tidefs.fs.process.process import COLLECT_AFTER
 from tidefs.fs.replicated_limits import REINTEGRATED_AT_ONCE_MAX
 from tidefs.metaserver.sessions.orphan_reaper import REAPED_AT_ONCE
 from tidefs.metaserver.state import entries
@@ -116,6 +118,7 @@ def delete_and_purge(member):
 
 
 def main(counts):
+    gc.set_threshold(*COLLECT_AFTER)  # as in a server's process
     for count in counts:
         with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
             folder = str(Path(name))
