@@ -30,9 +30,9 @@ def trash_shows_changed_files_to_everybody(patch):
 def trash_omits_replaced_files(patch):
     lost_name = Trash.lost_name
 
-    def broken(*arguments, is_replaced=False):
+    def broken(*arguments, is_replaced=False, process=0):
         if not is_replaced:
-            lost_name(*arguments)
+            lost_name(*arguments, process=process)
 
     patch(Trash, "lost_name", broken)
 
