@@ -30,7 +30,7 @@ class CoreTimer:
             deadline_ns = self._armed_ns = self._core.deadline_ns
             if deadline_ns is not None and deadline_ns <= elapsed_ns(self._clock):
                 self._wake()
-                await self._conditions.until(lambda: not self._is_due())
+                await self._wait_for_change(deadline_ns)
                 continue
             with trio.CancelScope() as self._sleep:
                 if deadline_ns is None:
@@ -46,6 +46,6 @@ class CoreTimer:
             self._armed_ns = deadline_ns
             self._sleep.cancel()
 
-    def _is_due(self) -> bool:
-        deadline_ns = self._core.deadline_ns
-        return deadline_ns is not None and deadline_ns <= elapsed_ns(self._clock)
+    async def _wait_for_change(self, deadline_ns: int) -> None:
+        """The next deadline may be due already when the turn ends, and needs another turn then."""
+        await self._conditions.until(lambda: self._core.deadline_ns != deadline_ns)
