@@ -13,12 +13,14 @@ from ..fs.discovery.members import Readdress
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, CONTAINERS_BYTES, FIRST_LINK_TIMEOUT_MS
 from ..fs.ports import Ports
-from .disconnected.local import Local, check_cluster
-from .disconnected.overview import Overview
-from .disconnected.servers import DisconnectableServers
+from .coda.disconnected.local import Local, check_cluster
+from .coda.disconnected.overview import Overview
+from .coda.disconnected.servers import DisconnectableServers
+from .coda.hoard.hoard import Hoard, open_hoard
+from .coda.reintegration.reintegration import Reintegration
+from .coda.restart import open_here, verify
 from .modes import Mode, mode_named
 from .options import AccessTimes, MountOptions
-from .reintegration.reintegration import Reintegration
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
@@ -27,8 +29,6 @@ from .servers.metaserver import MetaClient
 from .vfs.core import Core, Environment
 from .vfs.paged_files import PagedFiles
 from .vfs.vfs import Vfs
-from .wholefile.hoard import Hoard, open_hoard
-from .wholefile.only_here import open_here, verify
 from .wholefile.store import Containers, cluster_of, open_containers
 from .wholefile.whole_files import WholeFiles
 

@@ -24,7 +24,7 @@ HIDDEN = TRASH_NAMES | {NAME}
 
 FIRST = 1 << 54
 """Twice this number is the first one that clients give to inodes that they create offline
-(`client/disconnected/records.py`)."""
+(`client/coda/disconnected/records.py`)."""
 INODE_END = 1 << 42
 """Inodes with higher numbers would not fit."""
 DIRECTORY = 0

@@ -49,9 +49,9 @@ from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
-from ..disconnected.connectivity import Order
-from ..wholefile.hoard import Hoard
-from ..wholefile.hoard_walk import Walked
+from ..coda.disconnected.connectivity import Order
+from ..coda.hoard.hoard import Hoard
+from ..coda.hoard.walk import Walked
 from .clients import Clients
 
 log = logging.getLogger(__name__)

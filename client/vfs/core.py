@@ -11,7 +11,7 @@ import trio
 from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import Readings
-from ..disconnected.overview import Overview
+from ..coda.disconnected.overview import Overview
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file_table import FileTable

@@ -1,4 +1,4 @@
-"""Without servers: what a vfs uses of this machine's own answers (`client/disconnected/`)."""
+"""Without servers: what a vfs uses of this machine's own answers (`client/coda/disconnected/`)."""
 
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
@@ -7,9 +7,9 @@ from typing import Any, Protocol
 from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
-from ..disconnected.emulator import Made, SentBatch
-from ..disconnected.records import Origin
-from ..disconnected.servers import WriteBack
+from ..coda.disconnected.emulator import Made, SentBatch
+from ..coda.disconnected.records import Origin
+from ..coda.disconnected.servers import WriteBack
 from ..servers.interface import HeldLocks
 
 

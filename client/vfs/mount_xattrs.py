@@ -20,7 +20,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.locks import LockKind
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS, Cached
-from ..disconnected.overview import Overview
+from ..coda.disconnected.overview import Overview
 from ..file_io.file_table import FileTable
 from ..locks.table import LockTable
 from ..modes import Ground, Mode

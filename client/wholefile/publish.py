@@ -14,12 +14,12 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES, KEPT_FILE_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
-from ..disconnected.records import Origin
+from ..coda.contents.tails import Tail, Tails
+from ..coda.disconnected.records import Origin
 from ..file_io.file import File
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, exactly, pieces
 from .store import SMALL_BYTES, Containers
-from .tails import Tail, Tails
 from .transfer import Transfers, UnclearError
 
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})

@@ -13,7 +13,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetAttributes, Node
-from ..disconnected.journal import SYNC_MS
+from ..coda.disconnected.journal import SYNC_MS
 from ..vfs.core import Core
 from .container import Container, checksum_read
 from .fetch import Fetcher

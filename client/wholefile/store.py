@@ -26,8 +26,8 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import replace_file
-from ..disconnected.records import LOCAL_VERSIONS
-from .ancestors import Ancestor, Ancestors
+from ..coda.contents.ancestors import Ancestor, Ancestors
+from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container, checksum_of, checksum_read
 from .idle import Idle
 

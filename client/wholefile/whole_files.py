@@ -32,6 +32,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import APPEND_TURN_MS, FILE_MAX_BYTES, KEPT_FILE_MAX_BYTES
 from ...fs.messages.locks import LockAnswer
+from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -41,7 +42,6 @@ from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, exactly, pieces
 from .fetch import Fetcher
-from .hand_over import HandOver
 from .publish import Publisher
 from .recovery import Recovery
 from .session import Session

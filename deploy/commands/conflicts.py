@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 from msgspec.structs import asdict
 
-from ...client.disconnected.conflicts import Kind
+from ...client.coda.disconnected.conflicts import Kind
 from ...fs.messages.mount import ConflictEntry, SettleConflict
 from ..admin.conflict_list import changed_at, conflict_lines, conflicts_after
 from ..admin.mount_client import MountClient, with_mount

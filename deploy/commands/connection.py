@@ -7,7 +7,7 @@ import click
 import trio
 from msgspec.structs import asdict
 
-from ...client.disconnected.connectivity import Order, State
+from ...client.coda.disconnected.connectivity import Order, State
 from ...fs.messages.mount import (
     ConflictEntry,
     ConnectionStatus,

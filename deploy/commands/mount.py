@@ -16,7 +16,7 @@ from urllib.parse import quote
 import click
 import trio
 
-from ...client.disconnected.connectivity import State
+from ...client.coda.disconnected.connectivity import State
 from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named

@@ -213,7 +213,7 @@ class Actor:
 
     def _beside(self, name: str) -> str:
         """The name of the version that a conflict has left beside a file
-        (`client/disconnected/conflicts.py`); empty: there is none."""
+        (`client/coda/disconnected/conflicts.py`); empty: there is none."""
         names = (other for other in os.listdir(self._path) if other.startswith(f"{name} (conflict"))
         return next(names, "")
 

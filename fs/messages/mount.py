@@ -15,7 +15,7 @@ class ConnectionStatus(Message):
     """The connection of a mount, and the changes that no server knows."""
 
     state: str
-    """See ``State`` in `client/disconnected/connectivity.py`."""
+    """See ``State`` in `client/coda/disconnected/connectivity.py`."""
     order: str
     """What a person has ordered: a state, or "by itself"."""
     state_ms: int
@@ -48,7 +48,7 @@ class GetConnection(Request[ConnectionStatus]):
 @method(0x0502)
 class OrderConnection(Request[ConnectionStatus]):
     """Enter a state and stay there, or follow the network again. ``order``: the value of an
-    ``Order`` in `client/disconnected/connectivity.py`."""
+    ``Order`` in `client/coda/disconnected/connectivity.py`."""
 
     order: str
 

@@ -51,7 +51,7 @@ From cluster version 3 on:
 | 0x9b                            | the last ``O`` key that was indexed afterwards, raw |
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |
 
-A client in mode ``coda`` has records of its own beside these (`client/disconnected/records.py`).
+A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
 """
 

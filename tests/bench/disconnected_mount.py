@@ -16,7 +16,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from tidefs.client.disconnected import change_log
+from tidefs.client.coda.disconnected import change_log
 from tidefs.client.fuse import mountinfo
 from tidefs.deploy.cli import main as tidefs
 from tidefs.fs.ports.network_real import RealStream

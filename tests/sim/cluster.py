@@ -32,7 +32,7 @@ from .wire import frames, split
 
 if TYPE_CHECKING:
     from tidefs.client.client import Client
-    from tidefs.client.disconnected.connectivity import State
+    from tidefs.client.coda.disconnected.connectivity import State
 
     from .admin import Admin
     from .callers import Caller

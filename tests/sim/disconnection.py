@@ -6,8 +6,8 @@ from contextlib import suppress
 
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.disconnected.conflicts import Conflict, Kind
-from tidefs.client.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
+from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.errors import Code, TideError
 

@@ -4,15 +4,15 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
-from tidefs.client.disconnected.change_log import ChangeLog
-from tidefs.client.disconnected.emulator import Emulator, Made, SentBatch
-from tidefs.client.disconnected.journal import Journal
-from tidefs.client.disconnected.records import LoggedChange
-from tidefs.client.disconnected.servers import DisconnectableServers
-from tidefs.client.reintegration.batch import Batches
-from tidefs.client.reintegration.places import Places
-from tidefs.client.reintegration.upload import Uploads
-from tidefs.client.wholefile.only_here import Leftovers
+from tidefs.client.coda.disconnected.change_log import ChangeLog
+from tidefs.client.coda.disconnected.emulator import Emulator, Made, SentBatch
+from tidefs.client.coda.disconnected.journal import Journal
+from tidefs.client.coda.disconnected.records import LoggedChange
+from tidefs.client.coda.disconnected.servers import DisconnectableServers
+from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.places import Places
+from tidefs.client.coda.reintegration.upload import Uploads
+from tidefs.client.coda.restart import Leftovers
 from tidefs.fs.attributes import Attributes
 
 from .mutation import Mutation, all_of, nothing_soon, patching

@@ -1,7 +1,7 @@
 """Mounts that are cut off from all servers, killed, and started again without any."""
 
 import pytest
-from tidefs.client.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.tests.sim.test_simulator import run
 from tidefs.tests.sim.updates import Updates
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
 
-from tidefs.client.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.connectivity import State
 
 
 @dataclass(eq=False)

@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager
 
 import trio
 from tidefs.client.client import COURIER_MODE, new_vfs
-from tidefs.client.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.reintegration.reintegration import Reintegration
+from tidefs.client.coda.restart import open_here, verify
 from tidefs.client.modes import MODES
-from tidefs.client.reintegration.reintegration import Reintegration
 from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import Caller
-from tidefs.client.wholefile.only_here import open_here, verify
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINERS_BYTES
 from tidefs.fs.ports import Ports

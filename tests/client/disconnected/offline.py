@@ -1,10 +1,10 @@
 """A machine without servers for tests: the real emulator, on a tree that it knows completely."""
 
-from tidefs.client.disconnected.change_log import ChangeLog
-from tidefs.client.disconnected.emulator import Emulator
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.disconnected.replies import Replies
-from tidefs.client.disconnected.tree import Tree
+from tidefs.client.coda.disconnected.change_log import ChangeLog
+from tidefs.client.coda.disconnected.emulator import Emulator
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.disconnected.replies import Replies
+from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError

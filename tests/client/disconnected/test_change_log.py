@@ -1,9 +1,9 @@
 """The log of changes: what it keeps, and its limit."""
 
 import pytest
-from tidefs.client.disconnected import change_log
-from tidefs.client.disconnected.change_log import ChangeLog, Fill
-from tidefs.client.disconnected.tree import Tree
+from tidefs.client.coda.disconnected import change_log
+from tidefs.client.coda.disconnected.change_log import ChangeLog, Fill
+from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT

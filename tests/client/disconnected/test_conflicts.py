@@ -1,6 +1,6 @@
 """What the list of conflicts says when the machine has stopped."""
 
-from tidefs.client.disconnected.conflicts import LOST, Conflict, Conflicts, Kind
+from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 
 

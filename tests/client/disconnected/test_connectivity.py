@@ -4,7 +4,7 @@ when the answer is lost."""
 import random
 
 import pytest
-from tidefs.client.disconnected.connectivity import (
+from tidefs.client.coda.disconnected.connectivity import (
     NS_PER_MS,
     STEADY_MAX_MS,
     Connectivity,

@@ -1,8 +1,8 @@
 """Inodes that were made here have two numbers."""
 
 import pytest
-from tidefs.client.disconnected.inode_numbers import Numbers
-from tidefs.client.disconnected.records import FIRST_LOCAL_INODE as HERE
+from tidefs.client.coda.disconnected.inode_numbers import Numbers
+from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE as HERE
 from tidefs.fs.messages.meta import GetAttributes, Release, Rename, Space, Unlink
 from tidefs.fs.messages.modlog import Made, Reintegrate, Reintegrated
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

@@ -5,9 +5,9 @@ import random
 import pytest
 import trio
 import trio.testing
-from tidefs.client.disconnected import frames, journal, records
-from tidefs.client.disconnected.journal import Journal, open_journal
-from tidefs.client.disconnected.salvage import written_behind
+from tidefs.client.coda.disconnected import frames, journal, records
+from tidefs.client.coda.disconnected.journal import Journal, open_journal
+from tidefs.client.coda.disconnected.salvage import written_behind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.ports.disk_real import RealDisk

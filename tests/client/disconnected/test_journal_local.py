@@ -1,8 +1,8 @@
 """What this machine finds at a start: the log of changes, and what is said when it is damaged."""
 
 import pytest
-from tidefs.client.disconnected.local import JOURNAL, open_local
-from tidefs.client.disconnected.salvage import unused_changes
+from tidefs.client.coda.disconnected.local import JOURNAL, open_local
+from tidefs.client.coda.disconnected.salvage import unused_changes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Create

@@ -6,12 +6,12 @@ new file, and the old ones stay as they are.
 
 from pathlib import Path
 
-from tidefs.client.disconnected.change_log import request_of
-from tidefs.client.disconnected.conflicts import Conflict, Kind
-from tidefs.client.disconnected.emulator import Emulator
-from tidefs.client.disconnected.local import JOURNAL, open_local
-from tidefs.client.disconnected.records import FIRST_LOCAL_INODE, HoardEntry
-from tidefs.client.wholefile.hoard import Hoard
+from tidefs.client.coda.disconnected.change_log import request_of
+from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
+from tidefs.client.coda.disconnected.emulator import Emulator
+from tidefs.client.coda.disconnected.local import JOURNAL, open_local
+from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE, HoardEntry
+from tidefs.client.coda.hoard.hoard import Hoard
 from tidefs.fs import attributes
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Create, Publish, Unlink

@@ -4,9 +4,9 @@ import random
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.restart import open_here
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.client.wholefile.only_here import open_here
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports import Ports

@@ -5,9 +5,9 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.disconnected.records import FIRST_LOCAL_INODE
-from tidefs.client.reintegration.batch import to_send
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE
+from tidefs.client.coda.reintegration.batch import to_send
 from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta

@@ -1,7 +1,7 @@
 """The emulator gets changes that were made while there were servers, and knows less than these."""
 
 import pytest
-from tidefs.client.disconnected.emulator import Made, SentBatch
+from tidefs.client.coda.disconnected.emulator import Made, SentBatch
 from tidefs.client.modlog.log import attributes_in
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError

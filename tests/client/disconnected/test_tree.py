@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from tidefs.client.disconnected.replies import Replies
-from tidefs.client.disconnected.tree import Tree
+from tidefs.client.coda.disconnected.replies import Replies
+from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import trio
 from tidefs.client.client import COURIER_MODE, new_vfs
-from tidefs.client.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.reintegration.reintegration import Reintegration
+from tidefs.client.coda.restart import open_here, verify
 from tidefs.client.modes import MODES
-from tidefs.client.reintegration.reintegration import Reintegration
 from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.client.wholefile.only_here import open_here, verify
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINERS_BYTES

@@ -2,10 +2,10 @@
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import Order
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.reintegration.batch import Batches
-from tidefs.client.reintegration.merge import Merger
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.merge import Merger
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Publish, Unlink
 from tidefs.fs.messages.modlog import Reintegrate

@@ -3,9 +3,9 @@ somebody wanted that."""
 
 import pytest
 import trio
-from tidefs.client.disconnected.conflicts import Kind as Why
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.disconnected.conflicts import Kind as Why
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Rename, RenameFlags
 from tidefs.tests.client.conftest import FakeCluster

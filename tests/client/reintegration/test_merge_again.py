@@ -2,9 +2,9 @@
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import Order
-from tidefs.client.reintegration.batch import Batches
-from tidefs.client.reintegration.merge import Merger
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.merge import Merger
 from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
 
 

@@ -1,8 +1,8 @@
 """Attributes that two machines have changed merge one by one."""
 
 import pytest
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.tests.client.reintegration.test_merge_table import F
 

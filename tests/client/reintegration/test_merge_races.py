@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, Publish, Unlink
 from tidefs.tests.client.conftest import FakeCluster

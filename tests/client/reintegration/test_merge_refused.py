@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Publish
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume

@@ -1,7 +1,7 @@
 """The same with real metaservers, which make and recall the promises that merging claims."""
 
 import trio
-from tidefs.client.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.tests.sim.stage import play
 
 KEPT, WRITTEN, REPLACED, NEW = (b"kept",), (b"written",), (b"replaced",), (b"new",)

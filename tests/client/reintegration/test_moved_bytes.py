@@ -1,6 +1,6 @@
 """A file is moved here to a name that others have given meanwhile to one that looks the same."""
 
-from tidefs.client.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.tests.client.reintegration.conftest import laptops
 
 

@@ -1,7 +1,7 @@
 """Names that others have made, and that this machine did not know when it lost the servers."""
 
 from tidefs.client.cache.listings import NAMES_OF_ONE_LOOKUP
-from tidefs.client.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.connectivity import Order
 
 
 async def test_a_name_that_was_not_known_is_not_replaced(two):

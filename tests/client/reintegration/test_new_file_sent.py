@@ -1,7 +1,7 @@
 """A new file got its name on the servers, and the answer was lost. It is the same file later."""
 
 import pytest
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Link
 from tidefs.tests.client.conftest import FakeMeta

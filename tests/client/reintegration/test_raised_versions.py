@@ -1,7 +1,7 @@
 """A data version that the servers raise after a lost session is not a change by another client."""
 
 import pytest
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.metaserver.state.entries import DoubtChunks
 
 OLD, NEW = b"1" * 50_000, b"2" * 60_000

@@ -1,8 +1,8 @@
 """What is read while changes wait to be sent."""
 
 import trio
-from tidefs.client.disconnected.connectivity import Order, State
-from tidefs.client.reintegration.batch import Batches
+from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.messages.meta import GetLayout
 from tidefs.tests.client.conftest import FakeMeta

@@ -2,9 +2,9 @@
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import Order, State
-from tidefs.client.disconnected.logged import request_of
-from tidefs.client.reintegration import batch
+from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.reintegration import batch
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta

@@ -5,8 +5,8 @@ from contextlib import suppress
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import Order
-from tidefs.client.reintegration import batch
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.reintegration import batch
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError

@@ -2,8 +2,8 @@
 
 import pytest
 import trio
-from tidefs.client.disconnected.connectivity import AGEING_MS, Order, State
-from tidefs.client.reintegration import batch
+from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
+from tidefs.client.coda.reintegration import batch
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT

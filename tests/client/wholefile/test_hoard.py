@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.client.wholefile import used_inodes
-from tidefs.client.wholefile.hoard import open_hoard
+from tidefs.client.coda.hoard import used_inodes
+from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, USED_SOON_MS
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
@@ -212,7 +212,7 @@ async def test_what_is_known_has_a_limit(autojump_clock, cluster, monkeypatch):
         await trio.sleep(SOON)
         assert mount.local.tree.count == 111
         monkeypatch.setattr(used_inodes, "KNOWN_INODES_MAX", 50)
-        monkeypatch.setattr("tidefs.client.wholefile.refresh.RECENT", 0)
+        monkeypatch.setattr("tidefs.client.coda.hoard.refresh.RECENT", 0)
         await trio.sleep(SOON)
         assert mount.local.tree.count <= 50
         await mount.leave()

@@ -1,0 +1,1 @@
+"""Mode ``coda``: disconnected operation (Kistler and Satyanarayanan 1992)."""

@@ -1,0 +1,1 @@
+"""What mode ``coda`` adds to the whole-file cache."""

@@ -1,0 +1,193 @@
+"""What files had on the servers before this machine changed them without: for three-way merges.
+
+    base/INODE.VERSION.SIZE.CHECKSUM   the file at this data version; numbers are hexadecimal
+
+Each is needed until the servers have the change, or until a person has resolved the conflict that
+names it. None is promised: large files have none, and all are deleted before an application gets
+NO_SPACE.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import MIB
+from ....fs.ports.disk import Disk
+from ...wholefile.container import checksum_of_all
+from ..disconnected.records import LOCAL_VERSIONS
+
+log = logging.getLogger(__name__)
+
+FOLDER = "base"
+_NEW = f"{FOLDER}/new"
+SIZE_MAX_BYTES = MIB
+COUNT_MAX = 4096
+PART_OF_CACHE = 32
+"""All of them together take at most this part of the room for containers."""
+
+
+class Ancestor(NamedTuple):
+    """The parts of a name."""
+
+    inode: int
+    version: int
+    size: int
+    checksum: int
+
+    @property
+    def path(self) -> str:
+        """In the folder of the cache."""
+        return f"{FOLDER}/" + ".".join(f"{part:x}" for part in self)
+
+
+class Ancestors:
+    """Those of one mount."""
+
+    def __init__(
+        self, disk: Disk, cache_bytes: int, is_based_on: Callable[[int, int], bool]
+    ) -> None:
+        """``is_based_on``: whether the log has changes of a file that began with this version."""
+        self.is_based_on = is_based_on
+        self._disk = disk
+        self._capacity_bytes = cache_bytes // PART_OF_CACHE
+        self._of: dict[tuple[int, int], Ancestor] = {}
+        self._failed: set[tuple[int, int]] = set()
+        """Those that could not be stored."""
+        self._bytes = 0
+        disk.make_folder(FOLDER)
+        for name in disk.names(FOLDER):
+            try:
+                found = Ancestor(*(int(part, 16) for part in name.split(".")))
+            except (ValueError, TypeError):
+                self._remove(f"{FOLDER}/{name}")
+            else:
+                self._add(found)
+
+    def lacks(self, inode: int, version: int, size: int) -> bool:
+        """Whether a file should be kept, and can be. Only versions of the servers are."""
+        return (
+            0 < version <= LOCAL_VERSIONS
+            and size <= SIZE_MAX_BYTES
+            and (inode, version) not in self._of
+            and (inode, version) not in self._failed
+            and len(self._of) < COUNT_MAX
+            and self._bytes + size <= self._capacity_bytes
+        )
+
+    def has(self, one: Ancestor) -> bool:
+        """Whether the file had these bytes at this version, as far as that is known."""
+        return self._of.get((one.inode, one.version)) == one
+
+    def take(self, path: str, one: Ancestor) -> bool:
+        """Move a file here that is not needed elsewhere; whether that was done."""
+        if not self.lacks(one.inode, one.version, one.size):
+            return False
+        try:
+            self._disk.rename(path, one.path)
+        except TideError as error:
+            self.failed(one.inode, one.version, error)
+            return False
+        self._add(one)
+        return True
+
+    def copy(self, inode: int, version: int, content: Buffer) -> None:
+        """Keep these bytes, if there is room."""
+        if not self.lacks(inode, version, len(content)):
+            return
+        one = Ancestor(inode, version, len(content), checksum_of_all(content))
+        try:
+            file = self._disk.open(_NEW, create=True)
+            try:
+                file.truncate(0)
+                if content:
+                    file.write(0, [content])
+            finally:
+                file.close()
+            self._disk.rename(_NEW, one.path)
+        except TideError as error:
+            self.failed(inode, version, error)
+            self._remove(_NEW)
+        else:
+            self._add(one)
+
+    def failed(self, inode: int, version: int, error: TideError) -> None:
+        """A file cannot be kept: do not try it again and again."""
+        log.info("inode %d is not kept for merges: %s", inode, error)
+        self._failed.add((inode, version))
+
+    async def copy_file(self, path: str, one: Ancestor) -> None:
+        """Keep the bytes of a file that must stay where it is."""
+        if not self.lacks(one.inode, one.version, one.size):
+            return
+        try:
+            content = await self._read(path, one)
+        except TideError as error:
+            self.failed(one.inode, one.version, error)
+        else:
+            self.copy(one.inode, one.version, content)
+
+    async def _read(self, path: str, one: Ancestor) -> Buffer:
+        """The bytes on stable storage; CORRUPT if they are not those in the name."""
+        file = self._disk.open(path)
+        try:
+            content = await file.read(0, one.size + 1)
+            if len(content) != one.size or checksum_of_all(content) != one.checksum:
+                raise TideError(Code.CORRUPT, path)
+            await file.sync()
+            return content
+        finally:
+            file.close()
+
+    async def find(self, inode: int, version: int) -> str:
+        """The path of a file at this version, on stable storage; empty: there is none, or it was
+        damaged when the machine stopped."""
+        one = self._of.get((inode, version))
+        if one is None:
+            return ""
+        try:
+            await self._read(one.path, one)
+            await self._disk.sync_folder(FOLDER)
+        except TideError as error:
+            log.info("%s cannot be used: %s", one.path, error)
+            self.release(one.path)
+            return ""
+        return one.path
+
+    def tidy(self, named: Collection[str]) -> None:
+        """Delete those that no change is based on, and no conflict has ``named``."""
+        self._failed.clear()
+        for one in list(self._of.values()):
+            if one.path not in named and not self.is_based_on(one.inode, one.version):
+                self._delete(one)
+
+    def release(self, path: str) -> None:
+        """A conflict that has named it is resolved."""
+        for one in [one for one in self._of.values() if one.path == path]:
+            self._delete(one)
+
+    def clear(self) -> bool:
+        """Delete all of them; whether there were any."""
+        existed = bool(self._of)
+        for one in list(self._of.values()):
+            self._delete(one)
+        return existed
+
+    def _add(self, one: Ancestor) -> None:
+        self._of[one.inode, one.version] = one
+        self._bytes += one.size
+
+    def _delete(self, one: Ancestor) -> None:
+        del self._of[one.inode, one.version]
+        self._bytes -= one.size
+        self._remove(one.path)
+
+    def _remove(self, path: str) -> None:
+        try:
+            if self._disk.exists(path):
+                self._disk.remove(path)
+        except TideError as error:
+            log.warning("a file that was kept for merges stays: %s", error)

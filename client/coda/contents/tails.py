@@ -1,0 +1,77 @@
+"""What was appended to containers, in a mode that works without servers.
+
+There, a file that is opened with O_APPEND is a whole file on this machine, too, so that programs
+can append while no server answers. But with servers, several clients may append to one file. So
+only the *tail* is sent, the bytes that were appended here, to the end that the file has there.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ...wholefile.container import (
+    CHECKSUM_END,
+    Container,
+    checksum_of,
+    checksum_read,
+    exactly,
+    pieces,
+)
+from ...wholefile.store import is_named_whole
+
+
+class Tail(NamedTuple):
+    """``start``: everything before it is as it was at the container's version. ``checksum``: of
+    that, if it is known."""
+
+    start: int
+    checksum: int | None
+
+
+class Tails:
+    """The tails that were not sent yet."""
+
+    def __init__(self) -> None:
+        self._of: dict[Container, Tail] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._of)
+
+    def all(self) -> list[Container]:
+        """The containers with tails."""
+        return list(self._of)
+
+    def of(self, container: Container) -> Tail | None:
+        """The tail, if nothing else was changed."""
+        return self._of.get(container) if container.changed else None
+
+    def before_append(self, container: Container) -> None:
+        """Something is about to be appended."""
+        if not container.changed:
+            is_known = not container.size or is_named_whole(container)
+            checksum = container.checksum if container.size else 0
+            self._of[container] = Tail(container.size, checksum if is_known else None)
+
+    def rebased(self, container: Container, size: int) -> None:
+        """The servers have got so much of a container."""
+        if container in self._of:
+            self._of[container] = Tail(min(size, container.size), None)
+
+    def forget(self, container: Container) -> None:
+        """The tail was sent, or is not the only change any more."""
+        self._of.pop(container, None)
+
+    async def checksum(self, container: Container) -> int:
+        """The checksum of a container, from no more bytes than need be."""
+        tail = self.of(container)
+        if tail is None or tail.checksum is None:
+            return await checksum_read(container)
+        first = pieces([(0, tail.start)])[-1:]
+        total = tail.checksum
+        begin = tail.start
+        for start, end in first:
+            total -= checksum_of(start, [await exactly(container, start, end)])
+            begin = start
+        for start, end in pieces([(begin, container.size)]):
+            total += checksum_of(start, [await exactly(container, start, end)])
+        return total % CHECKSUM_END

@@ -1,0 +1,404 @@
+"""The log of changes that were made here while no server could be reached. Pure.
+
+This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). It is kept short as
+it grows (`optimise.py`). For each inode that the servers know it also keeps what they had when the
+inode was first changed here: by that, changes of others are found when the log is sent.
+
+All that a change writes is in one commit of the journal.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes
+from ....fs.codec import pack, unpack
+from ....fs.errors import Code, TideError
+from ....fs.limits import (
+    OFFLINE_CHANGES_MAX,
+    OFFLINE_CHANGES_MAX_BYTES,
+    OFFLINE_REMOVALS_PARTS,
+    OFFLINE_WARNING_PERCENT,
+)
+from ....fs.messages.base import as_sent
+from ....fs.messages.meta import Change, RemoveDirectory, Unlink
+from ....metaserver.state import keys
+from ....metaserver.state.kv import KeyValue
+from ....metaserver.state.tables.inode import Inode
+from . import optimise, records
+from .logged import inodes_of, place_freed_by, request_of
+from .optimise import Trails
+from .records import Base, LoggedChange, NewFile, Sending, Settings
+from .tree import Tree, decoded
+
+
+class Fill(NamedTuple):
+    """How full the log is."""
+
+    changes: int
+    bytes: int
+    changes_max: int = OFFLINE_CHANGES_MAX
+    bytes_max: int = OFFLINE_CHANGES_MAX_BYTES
+
+    @property
+    def percent(self) -> int:
+        """Of the limit that is nearer."""
+        return max(100 * self.changes // self.changes_max, 100 * self.bytes // self.bytes_max)
+
+    @property
+    def warning(self) -> str:
+        """A sentence for people; empty: there is enough room."""
+        if self.percent < OFFLINE_WARNING_PERCENT:
+            return ""
+        return (
+            f"the log of changes that no server knows is {self.percent} % full"
+            f" ({self.changes:,} changes); reach the servers soon, or nothing more can be changed"
+        )
+
+
+class ChangeLog:
+    """All logged changes, in order."""
+
+    def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
+        self.trails = Trails()
+        self._kv = kv
+        self._tree = tree
+        self._optimises = optimises
+        packed = kv.get(records.SETTINGS)
+        self._settings = Settings() if packed is None else decoded(Settings, packed)
+        self._count = 0
+        self._bytes = 0
+        for number, change in self.all():
+            self._note(number, change, request_of(change))
+        sending = self.sending
+        self._handed_out = set(() if sending is None else sending.changes)
+        """Changes that are being sent, and stay as they are."""
+        tree.changed_here = self.touches
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def end(self) -> int:
+        """The number that the next change gets."""
+        return self._settings.next_change
+
+    @property
+    def fill(self) -> Fill:
+        """How full it is."""
+        return Fill(self._count, self._bytes)
+
+    def touches(self, inode: int) -> bool:
+        """Whether there is a change of the inode."""
+        return inode in self.trails
+
+    def may_have_taken(self, inode: int, directory: int, name: bytes) -> bool:
+        """Whether a change may have taken this name from the inode, by removing, moving or
+        replacing it."""
+        trail = self.trails.of(inode)
+        if trail.count > len(trail.own):
+            return True  # another inode has replaced it somewhere
+        requests = map(request_of, map(self.change, trail.own))
+        return any(place_freed_by(request) == (directory, name) for request in requests)
+
+    def stores(self, inode: int) -> bool:
+        """Whether bytes of the file are only here."""
+        return bool(self.trails.of(inode).stores)
+
+    def stored(self) -> list[int]:
+        """All files of which bytes are only here."""
+        return self.trails.stored()
+
+    def all(self, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
+        """The changes behind a number, with their numbers. Nothing may be written meanwhile."""
+        for key, packed in self._kv.scan(records.LOGGED, keys.numbered(records.LOGGED, after)):
+            yield keys.last_number(key), decoded(LoggedChange, packed)
+
+    def behind(self, first: int, count: int) -> list[LoggedChange]:
+        """At most so many changes, behind the first ones."""
+        found = islice(self._kv.scan(records.LOGGED), first, first + count)
+        return [decoded(LoggedChange, packed) for _, packed in found]
+
+    def base(self, inode: int) -> Base | None:
+        """The inode as the servers had it; None: it was not changed here, or was created here."""
+        packed = self._kv.get(keys.numbered(records.BASE, inode))
+        return None if packed is None else decoded(Base, packed)
+
+    def is_based_on(self, number: int, version: int) -> bool:
+        """Whether the bytes of a file at the servers' data version are the common ancestor of what
+        this machine has, and of what others may have written: the file is still here, or another
+        one has its name (so editors save files)."""
+        base = self.base(number)
+        if base is None or base.attributes.data_version != version:
+            return False
+        inode = self._tree.inode(number)
+        is_here = inode is not None and inode.links > 0
+        return is_here or bool(self._tree.find(base.parent, base.name))
+
+    # --- making changes
+
+    def next_inode(self) -> int:
+        """A number for an inode that is created here."""
+        number = self._settings.next_inode
+        self._settings = replace(self._settings, next_inode=number + 1)
+        self._kv.put(records.SETTINGS, pack(self._settings))
+        return number
+
+    def check_room(self, request: Change[Any] | None = None) -> None:
+        """NO_SPACE if the log is full, before anything is changed. None: for the bytes of a file,
+        which an application could write already."""
+        fill = self.fill
+        parts = OFFLINE_REMOVALS_PARTS
+        if request is None or isinstance(request, Unlink | RemoveDirectory):
+            fill = fill._replace(
+                changes_max=fill.changes_max + fill.changes_max // parts,
+                bytes_max=fill.bytes_max + fill.bytes_max // parts,
+            )
+        if fill.percent >= 100:
+            raise TideError(
+                Code.NO_SPACE,
+                f"the log has {fill.changes:,} changes that no server knows, and takes no more"
+                " before the servers have them",
+            )
+
+    def keep_bases(self, inodes: Iterable[int]) -> None:
+        """These inodes are about to be changed here."""
+        for number in inodes:
+            key = keys.numbered(records.BASE, number)
+            if self._kv.get(key) is not None or not self._is_on_servers(number):
+                continue
+            inode = self._tree.inode(number)
+            if inode is not None:
+                place = self._tree.place(number) or (0, b"")
+                xattrs = dict(self._tree.tables.xattrs.of(number))
+                self._kv.put(key, pack(Base(inode.attributes(), *place, xattrs)))
+
+    def _is_on_servers(self, number: int) -> bool:
+        """Whether the servers know an inode. One that was created here keeps its number."""
+        packed = self._kv.get(keys.numbered(records.SERVER_NUMBER, number))
+        if packed is None:
+            return number < records.FIRST_LOCAL_INODE
+        return int(unpack(packed)) != records.NOT_THERE
+
+    def add(
+        self,
+        request: Change[Any],
+        time_ns: int,
+        *,
+        made: int = 0,
+        target: int = 0,
+        displaced: int = 0,
+        is_unclear: bool = False,
+        is_sent: bool = False,
+    ) -> None:
+        """Add a change that was just made here. ``is_unclear``: see ``LoggedChange``. ``is_sent``:
+        it is in a batch that was sent. Such changes stay as they are, for what undoes them here
+        must be done there, too."""
+        fields = list(as_sent(request))
+        change = LoggedChange(
+            request.METHOD, fields, time_ns, made, target, displaced, is_unclear=is_unclear
+        )
+        if is_sent:
+            self.append(change)
+            self.hand_out([self.end - 1])
+        elif self._optimises and not is_unclear:
+            optimise.add(self, change, request)
+        else:
+            self.append(change)
+        for inode in inodes_of(change, request):
+            if inode not in self.trails:
+                self._kv.delete(keys.numbered(records.BASE, inode))
+
+    # --- as the Log of `optimise.py`
+
+    def change(self, number: int) -> LoggedChange:
+        """The change with this number."""
+        packed = self._kv.get(keys.numbered(records.LOGGED, number))
+        assert packed is not None, f"change {number} is in the log"
+        return decoded(LoggedChange, packed)  # type: ignore[no-any-return]
+
+    def is_open(self, number: int) -> bool:
+        """Whether a change may still be replaced."""
+        is_free = number not in self._handed_out and self._has(number)
+        return is_free and not self.change(number).is_unclear
+
+    def _has(self, number: int) -> bool:
+        return self._kv.get(keys.numbered(records.LOGGED, number)) is not None
+
+    def is_last(self, number: int) -> bool:
+        """Whether no other was added after it."""
+        return number == self._settings.next_change - 1
+
+    def append(self, change: LoggedChange) -> None:
+        """Add a change at the end, as it is."""
+        if not self._count:
+            self._forget_renamed()
+        number = self._settings.next_change
+        self._settings = replace(self._settings, next_change=number + 1)
+        self._kv.put(records.SETTINGS, pack(self._settings))
+        self._write(number, change)
+
+    def put(self, number: int, change: LoggedChange) -> None:
+        """Put a change in the place of another one."""
+        if self._has(number):
+            self.remove(number)
+        self._write(number, change)
+
+    def remove(self, number: int) -> None:
+        """Forget a change."""
+        self._removed(number, self.change(number))
+
+    def inode(self, number: int) -> Inode | None:
+        """An inode as it is here."""
+        return self._tree.inode(number)
+
+    def _write(self, number: int, change: LoggedChange) -> None:
+        self._kv.put(keys.numbered(records.LOGGED, number), pack(change))
+        self._note(number, change, request_of(change))
+
+    def _note(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
+        self.trails.added(number, change, request)
+        self._count += 1
+        self._bytes += _size(change)
+
+    def _removed(self, number: int, change: LoggedChange) -> set[int]:
+        """Delete a change; the inodes that it concerned."""
+        self._kv.delete(keys.numbered(records.LOGGED, number))
+        self._handed_out.discard(number)
+        self._count -= 1
+        self._bytes -= _size(change)
+        return self.trails.removed(number, change, request_of(change))
+
+    # --- sending
+
+    @property
+    def sending(self) -> Sending | None:
+        """The batch that was sent, and whose outcome is not known."""
+        packed = self._kv.get(records.SENDING)
+        return None if packed is None else decoded(Sending, packed)
+
+    def send(self, sending: Sending) -> None:
+        """A batch is about to be sent: its changes stay as they are."""
+        self._kv.put(records.SENDING, pack(sending))
+        self.hand_out(sending.changes)
+
+    def sent(self) -> None:
+        """Its outcome is known. What is still in the log may be changed again."""
+        self._kv.delete(records.SENDING)
+        self._handed_out.clear()
+
+    @property
+    def sender(self) -> int:
+        """The session in which changes were sent last; 0: it was closed in good order."""
+        return self._settings.sender
+
+    def sends_in(self, session: int) -> None:
+        """Changes are sent in this session from now on; 0: in none."""
+        if session != self._settings.sender:
+            self._settings = replace(self._settings, sender=session)
+            self._kv.put(records.SETTINGS, pack(self._settings))
+
+    def hand_out(self, numbers: Iterable[int]) -> None:
+        """These changes are being sent, and stay as they are until they are ``done``."""
+        self._handed_out.update(numbers)
+
+    def done(self, number: int, change: LoggedChange) -> dict[int, Base | None]:
+        """The servers have a change, or it was put on the list of conflicts. The inodes of which
+        there is no other, as the servers have them."""
+        settled = {}
+        for inode in self._removed(number, change):
+            if inode not in self.trails:
+                settled[inode] = self.base(inode)
+                self._kv.delete(keys.numbered(records.BASE, inode))
+        return settled
+
+    def spare(self, number: int) -> dict[int, Base | None]:
+        """A change will replace nothing: what it has replaced here stays on the servers. The same
+        as from ``done``."""
+        change = self.change(number)
+        inode = change.displaced
+        self.put(number, replace(change, displaced=0))
+        if inode in self.trails:
+            return {}
+        base = self.base(inode)
+        self._kv.delete(keys.numbered(records.BASE, inode))
+        return {inode: base}
+
+    def rebase(
+        self,
+        attributes: Attributes,
+        place: tuple[int, bytes] | None = None,
+        xattrs: dict[bytes, bytes] | None = None,
+    ) -> None:
+        """The servers have an inode like this, by changes of this machine. ``place``: its directory
+        and name, if they were changed; ``xattrs``: the same."""
+        inode = attributes.inode
+        base = self.base(inode) or Base(attributes, *(self._tree.place(inode) or (0, b"")))
+        parent, name = place or (base.parent, base.name)
+        known = base.xattrs if xattrs is None else xattrs
+        new = Base(attributes, parent, name, known, sent_version=base.sent_version)
+        if attributes.data_version == base.attributes.data_version:
+            new = replace(new, sent_at=base.sent_at, sent_bytes=base.sent_bytes)
+        self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
+        """The servers have a directory like this after this machine has changed ``own`` names in
+        it. False: others have changed some, too, or it is not known how it was."""
+        base = self.base(directory)
+        if base is None or now.data_version != base.attributes.data_version + own:
+            return False
+        self.rebase(replace(now, inode=directory))
+        return True
+
+    def may_be_sent(self, inode: int, at: int, count: int) -> None:
+        """The servers may have got so many bytes that this machine has appended to a file, at this
+        position. Others may append to it before that is known."""
+        base = self.base(inode)
+        if base is not None and count > 0:
+            new = replace(base, sent_at=at, sent_bytes=count)
+            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def was_sent(self, inode: int, version: int) -> None:
+        """The servers have the bytes that a file has here at this data version."""
+        base = self.base(inode)
+        if base is not None:
+            new = replace(base, sent_version=version)
+            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def sends_as(self, file: NewFile) -> None:
+        """The first change is about to give its name to this file."""
+        number, change = next(self.all())
+        self.put(number, replace(change, is_unclear=True, sent_as=file))
+
+    # --- names that the servers have for those of this machine
+
+    def renamed(self, directory: int, name: bytes, there: bytes) -> None:
+        """A name of this machine is another one on the servers, because others have used it. Later
+        changes in the log mean that one."""
+        key = keys.named(records.RENAMED, directory, name)
+        if name == there:
+            self._kv.delete(key)
+        else:
+            self._kv.put(key, there)
+
+    def name_there(self, directory: int, name: bytes) -> bytes:
+        """The servers' name for a name of this machine."""
+        return self._kv.get(keys.named(records.RENAMED, directory, name)) or name
+
+    def is_renamed(self, request: Change[Any]) -> bool:
+        """Whether the servers have a name in a change under another one."""
+        places = [("parent", "name"), ("new_parent", "new_name")]
+        named = [(getattr(request, one, 0), getattr(request, other, b"")) for one, other in places]
+        return any(self.name_there(*place) != place[1] for place in named if place[0])
+
+    def _forget_renamed(self) -> None:
+        """The log was empty: since then this machine uses the servers' names."""
+        for key, _ in list(self._kv.scan(records.RENAMED)):
+            self._kv.delete(key)
+
+
+def _size(change: LoggedChange) -> int:
+    """About what a change takes in memory."""
+    return 200 + sum(len(field) for field in change.fields if isinstance(field, bytes))

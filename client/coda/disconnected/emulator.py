@@ -1,0 +1,544 @@
+"""Emulation: this machine answers requests in place of the metaservers.
+
+Kistler and Satyanarayanan (1992, section 4.4) call the time without servers by this name. A request
+is carried out by the state machine of the metaservers, on the part of the tree that is known here
+(`tree.py`). A change is in the log, and in the journal below it, before it is answered. What is not
+known here is NOT_CACHED.
+
+The bytes of files are in containers (`client/wholefile/`). The journal only says which ones no
+server has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Done, Message, Request
+from ....fs.messages.meta import (
+    Change,
+    Commit,
+    Content,
+    Create,
+    CreateUnnamed,
+    Entry,
+    GetAttributes,
+    GetContent,
+    GetSpace,
+    GetXattr,
+    Link,
+    ListXattrs,
+    Lookup,
+    MakeDirectory,
+    MakeSymlink,
+    Node,
+    NoteReadings,
+    Open,
+    Publish,
+    Punch,
+    ReadDirectory,
+    ReadLink,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameDone,
+    RenameFlags,
+    ReportFailure,
+    SetAttributes,
+    SetXattr,
+    Space,
+    Unlink,
+)
+from ....fs.messages.promises import (
+    Claim,
+    Claimed,
+    ClaimFree,
+    Confirm,
+    Contents,
+    GetContents,
+    Nodes,
+)
+from ....fs.messages.trash import Restore
+from ....fs.ports.clock import Clock
+from ....fs.ports.disk import Disk
+from ....metaserver.state.effects import Context
+from ....metaserver.state.entries import Reap
+from ....metaserver.state.kv import KeyValue
+from ....metaserver.state.operations.registry import decide
+from ....metaserver.state.read_requests import READS
+from . import records
+from .change_log import ChangeLog
+from .local_locks import REQUESTS, LocalLocks
+from .records import Origin
+from .tree import Named, Tree
+
+READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
+MADE = (Create, CreateUnnamed, MakeDirectory, MakeSymlink)
+
+
+class Storage(KeyValue, Protocol):
+    """The journal (`journal.py`)."""
+
+    def reserve(self, *, accepted: bool = False) -> None:
+        """NO_SPACE if the disk may have no room for one more change. ``accepted``: it belongs to
+        what was allowed before, or makes room."""
+        ...
+
+    def commit(self) -> None:
+        """All writes up to now survive the end of this process."""
+        ...
+
+    async def sync(self) -> None:
+        """They survive the end of the machine, too."""
+        ...
+
+
+class Made(NamedTuple):
+    """A change that was made here under an exclusive promise, and that the servers may not know.
+
+    ``request``: with the number that a new inode has here. A ``Publish`` stands for all changes of
+    bytes. ``before``: its inode as it was, or for a change that removes a name, the inode of that
+    name. ``after``: all inodes that it changes, in the order of the reply.
+    """
+
+    request: Change[Any]
+    time_ns: int
+    made: int
+    before: Attributes | None
+    after: Sequence[Attributes]
+
+
+class SentBatch(NamedTuple):
+    """What was being sent: the first ``changes`` ones, as this batch of a modification log."""
+
+    log: int
+    batch: int
+    changes: int
+
+
+class Emulator:
+    """Answers all requests that a mount sends to metaservers."""
+
+    def __init__(
+        self, storage: Storage, tree: Tree, log: ChangeLog, clock: Clock, disk: Disk
+    ) -> None:
+        self.tree = tree
+        self.log = log
+        self.locks = LocalLocks(tree.tables.inodes)
+        self._storage = storage
+        self._state = tree.state
+        self._tables = tree.tables
+        self._clock = clock
+        self._disk = disk
+        self._others: dict[type[Request[Any]], Callable[[Any], Message]] = {
+            NoteReadings: lambda request: Done(),
+            ReportFailure: lambda request: Done(),
+            Claim: lambda request: Claimed(self._require(request.inode)),
+            ClaimFree: lambda request: Nodes(self._known(request.inodes)),
+            Confirm: lambda request: Nodes(self._known(request.inodes)),
+            GetContents: lambda request: Contents([], []),
+            GetSpace: lambda request: self._space(),
+        }
+
+    def answer(self, request: Request[Any], *, is_unclear: bool = False) -> Message:
+        """The reply to a request; NOT_CACHED, and all errors that the metaservers give.
+        ``is_unclear``: the metaservers were asked, and may have carried it out."""
+        other = self._others.get(type(request))
+        if other is not None:
+            return _promised(other(request))
+        if isinstance(request, REQUESTS):
+            return self._lock(request)
+        if isinstance(request, Change):
+            return _promised(self._change(request, is_unclear=is_unclear))
+        if isinstance(request, READ):
+            return _promised(self._read(request))
+        raise _not_cached(type(request).__name__)
+
+    def _require(self, inode: int) -> Attributes:
+        found = self.tree.inode(inode)
+        if found is None:
+            raise _not_cached(f"inode {inode}")
+        return found.attributes()
+
+    def _require_xattrs(self, number: int) -> None:
+        inode = self.tree.inode(number)
+        if inode is not None and not self.tree.has_xattrs(inode):
+            raise _not_cached(f"the extended attributes of {self.tree.path(number)}")
+
+    def _known(self, inodes: Iterable[int]) -> list[Attributes]:
+        found = (self.tree.inode(inode) for inode in inodes)
+        return [inode.attributes() for inode in found if inode is not None and inode.links]
+
+    def _space(self) -> Space:
+        total_bytes, free_bytes = self._disk.space()
+        return Space(total_bytes, free_bytes, self._state.totals.inodes)
+
+    # --- reading
+
+    def _read(self, request: Request[Any]) -> Message:
+        inode = getattr(request, "parent", 0) or getattr(request, "inode", 0)
+        attributes = self._require(inode)
+        if isinstance(request, Open | GetContent):
+            return Content(attributes, inline=False)
+        if isinstance(request, Lookup) and request.name not in (b".", b".."):
+            found = self.tree.find(inode, request.name)
+            if found is None:
+                raise _not_cached(f"{request.name!r} in {self.tree.path(inode)}")
+        elif isinstance(request, GetXattr | ListXattrs):
+            self._require_xattrs(inode)
+        elif isinstance(request, ReadDirectory) and not self.tree.is_complete(inode):
+            raise _not_cached(f"the listing of {self.tree.path(inode)}")
+        if isinstance(request, Lookup | ReadDirectory) and not self.tree.was_listed(
+            inode, attributes.data_version
+        ):
+            self.tree.guessed.add(inode)
+        try:
+            message, _ = READS[type(request)](self._state, request)
+        except TideError as error:
+            if isinstance(request, Lookup) and request.name == b"..":
+                return Entry(attributes, attributes)  # at the top of what is known
+            if error.code is Code.STALE_HANDLE:  # a name is known, but not its inode
+                raise _not_cached(error.detail) from None
+            raise
+        if isinstance(request, ReadLink) and not getattr(message, "target", b""):
+            raise _not_cached(f"the target of {self.tree.path(inode)}")
+        return message
+
+    # --- changing
+
+    def _change(self, request: Change[Any], *, is_unclear: bool) -> Message:
+        if isinstance(request, Restore):
+            raise TideError(Code.CROSS_DEVICE, "the offline log has no restorations: mv(1) copies")
+        self.log.check_room(request)
+        self._storage.reserve(accepted=isinstance(request, Unlink | RemoveDirectory))
+        is_cut = isinstance(request, SetAttributes) and request.size is not None
+        if is_cut or isinstance(request, Publish | Commit | Punch):
+            raise _not_cached("bytes are kept in containers")  # see ``store``
+        reply = self._carry_out(request, is_unclear=is_unclear)
+        self._storage.commit()
+        return reply
+
+    def _carry_out(
+        self,
+        request: Change[Any],
+        *,
+        is_unclear: bool = False,
+        is_sent: bool = False,
+        time_ns: int = 0,
+        number: int = 0,
+    ) -> Message:
+        """``is_unclear`` and ``is_sent``: see ``ChangeLog.add``. ``time_ns`` and ``number``: the
+        time of the change, and the number of a new inode, if they are given."""
+        target, displaced = self._names_of(request)
+        touched = [getattr(request, field, 0) for field in ("inode", "parent", "new_parent")]
+        for inode in touched:
+            if inode:
+                self._require(inode)
+        now_ns = time_ns or self._clock.wall_ns()
+        if isinstance(request, SetXattr | RemoveXattr):
+            self._require_xattrs(request.inode)
+        try:
+            perform = decide(self._tables, request, b"")
+        except TideError as error:
+            if error.code is Code.STALE_HANDLE:
+                raise _not_cached(error.detail) from None
+            raise
+        if isinstance(request, SetXattr | RemoveXattr):
+            self.tree.begin_xattrs(request.inode)
+        if self._is_nameless(request):
+            made = self.log.next_inode() if isinstance(request, CreateUnnamed) else 0
+            reply = self._performed(perform, now_ns, made)
+            if isinstance(request, Link):
+                self._log_named(request, now_ns)
+            return reply
+        self.log.keep_bases([*touched, target, displaced])
+        is_whiteout = isinstance(request, Rename) and request.flags & RenameFlags.WHITEOUT
+        made = 0
+        if isinstance(request, MADE) or is_whiteout:
+            made = number or self.log.next_inode()
+        reply = self._performed(perform, now_ns, made)
+        if isinstance(reply, Entry) and made and reply.attributes.inode != made:
+            return reply  # the file existed, and was only opened
+        if isinstance(reply, RenameDone) and reply.whiteout is not None:
+            assert isinstance(request, Rename)
+            self._log_whiteout(request, reply.whiteout, now_ns, target, displaced)
+            return reply
+        self.log.add(
+            *(request, now_ns),
+            made=made,
+            target=target,
+            displaced=displaced,
+            is_unclear=is_unclear,
+            is_sent=is_sent,
+        )
+        self._note_places(request, made or target)
+        return reply
+
+    def _is_nameless(self, request: Change[Any]) -> bool:
+        """Whether a change is about an inode without a name, of which no server needs to hear."""
+        if isinstance(request, CreateUnnamed):
+            return True
+        inode = self.tree.inode(getattr(request, "inode", 0))
+        return inode is not None and not inode.links
+
+    def _log_named(self, request: Link, now_ns: int) -> None:
+        """A file that was created without a name has got one. The servers hear of it as of a new
+        file, with all that was done to it before."""
+        inode = self._tables.inodes.require(request.inode)
+        number = inode.number
+        self.log.keep_bases([request.parent])
+        made = Create(
+            request.parent,
+            request.name,
+            inode.kind,
+            inode.mode,
+            inode.uid,
+            inode.gid,
+            inode.device,
+            exclusive=True,
+            open=False,
+        )
+        self.log.add(made, now_ns, made=number)
+        for name, value in list(self._tables.xattrs.of(number)):
+            self.log.add(SetXattr(number, name, value, 0), now_ns)
+        if inode.data_version >= records.LOCAL_VERSIONS:
+            self.log.add(Publish(number, 0, inode.size, inode.mtime_ns, 0), now_ns)
+        self._note_places(request, number)
+
+    def _log_whiteout(
+        self, request: Rename, left: Attributes, now_ns: int, target: int, displaced: int
+    ) -> None:
+        """A rename that leaves a whiteout is logged as a rename, and the creation of a device."""
+        parent, name = request.parent, request.name
+        moved = replace(request, flags=request.flags & ~RenameFlags.WHITEOUT)
+        self.log.add(moved, now_ns, target=target, displaced=displaced)
+        self._note_places(moved, target)
+        made = Create(
+            parent, name, left.kind, left.mode, left.uid, left.gid, left.device, True, False
+        )
+        self.log.add(made, now_ns, made=left.inode)
+        self._note_places(made, left.inode)
+
+    def closed(self, number: int) -> None:
+        """Nobody has the inode open any more: without a name it is gone."""
+        inode = self.tree.inode(number)
+        if inode is None or inode.links or self.log.touches(number):
+            return
+        if self._tables.inodes.is_orphan(number):
+            self._performed(decide(self._tables, Reap([number]), b""), self._clock.wall_ns(), 0)
+            self._storage.commit()
+
+    def _performed(self, perform: Callable[[Context], Any], now_ns: int, made: int) -> Message:
+        reply = perform(Context(0, now_ns, [], made, now_ns))
+        self._tables.put_totals()
+        if isinstance(reply, TideError):
+            raise reply
+        inode = self.tree.inode(made)
+        if inode is not None and inode.xattrs:  # an access list that it has from its directory
+            self.tree.begin_xattrs(made)
+        assert isinstance(reply, Message)
+        return reply
+
+    def _names_of(self, request: Change[Any]) -> tuple[int, int]:
+        """The inode whose name is removed or moved, and the one that loses its name to it."""
+        if not isinstance(request, Unlink | RemoveDirectory | Rename):
+            return 0, 0
+        target = self.tree.find(request.parent, request.name)
+        if target is None:
+            raise _not_cached(f"{request.name!r} in {self.tree.path(request.parent)}")
+        if not isinstance(request, Rename):
+            return target, 0
+        return target, self.tree.find(request.new_parent, request.new_name) or 0
+
+    def _note_places(self, request: Change[Any], inode: int) -> None:
+        if isinstance(request, Rename):
+            self.tree.place_is(inode, request.new_parent, request.new_name)
+        elif isinstance(request, Create | MakeDirectory | MakeSymlink):
+            self.tree.place_is(inode, request.parent, request.name)
+            if isinstance(request, MakeDirectory):
+                self.tree.begin_names(inode)
+        elif isinstance(request, Link):
+            self.tree.place_is(request.inode, request.parent, request.name)
+
+    def fetched(self, there: Attributes) -> Attributes:
+        """The bytes of a file come from the servers, which have these attributes. The file's
+        attributes: what was changed here stays."""
+        inode = self.tree.inode(there.inode)
+        if inode is None or not self.log.touches(there.inode):
+            self.tree.node(there)
+            return there
+        inode.size, inode.data_version = there.size, there.data_version
+        self._tables.inodes.put(inode)
+        return inode.attributes()
+
+    def store(
+        self,
+        number: int,
+        size: int,
+        stored_bytes: int,
+        mtime_ns: int | None,
+        base: Origin | None = None,
+        *,
+        is_unclear: bool = False,
+        may_be_sent: bool = False,
+    ) -> Node:
+        """The bytes of a file are those of its newest container: what a Publish does on the
+        servers. ``base``: the version from which they were made, if that is not the known
+        one. Then others have changed the file before, which must be found out. ``may_be_sent``: an
+        earlier mount was killed, which may have published them."""
+        self.log.check_room()
+        self._storage.reserve(accepted=True)
+        now_ns = self._clock.wall_ns()
+        reply = self._store(
+            number, size, stored_bytes, mtime_ns, base, now_ns, is_unclear=is_unclear
+        )
+        if may_be_sent and (before := self.log.base(number)):
+            before_bytes = before.attributes.size
+            self.log.may_be_sent(number, before_bytes, size - before_bytes)
+        self._storage.commit()
+        return reply
+
+    def _store(
+        self,
+        number: int,
+        size: int,
+        stored_bytes: int,
+        mtime_ns: int | None,
+        base: Origin | None,
+        now_ns: int,
+        *,
+        is_unclear: bool = False,
+        is_sent: bool = False,
+    ) -> Node:
+        inode = self._tables.inodes.get(number)
+        if inode is None:
+            raise _not_cached(f"inode {number}")
+        if inode.links:
+            self._keep_base(number, base)
+        inode.size, inode.chunks = size, 1
+        self._tables.inodes.set_stored(inode, stored_bytes)
+        if inode.data_version < records.LOCAL_VERSIONS:
+            inode.data_version += records.LOCAL_VERSIONS
+        inode.data_changed(now_ns)
+        if mtime_ns is not None:
+            inode.mtime_ns = mtime_ns
+        self._tables.inodes.put(inode)
+        if inode.links:
+            request = Publish(number, 0, size, inode.mtime_ns, 0)
+            self.log.add(request, now_ns, is_unclear=is_unclear, is_sent=is_sent)
+        return Node(inode.attributes(), promised=True)
+
+    # --- what was changed here while there were servers
+
+    def take_over(self, changes: Sequence[Made], sent: SentBatch) -> list[str]:
+        """This machine answers from now on, and has made these changes before. They get into the
+        log as if they were made now. ``sent``: the servers are asked later whether they have
+        carried out this batch. What cannot be kept, in words: that would be a bug.
+
+        The caller commits. All of them are in one commit, or none."""
+        self._agree_with(changes)
+        self.tree.count += sum(bool(change.made) for change in changes)  # by their numbers
+        numbers, lost = [], []
+        for at, change in enumerate(changes):
+            end = self.log.end
+            try:
+                self._make_again(change, is_sent=at < sent.changes)
+            except TideError as error:
+                lost.append(f"{change.request}: {error}")
+            # The log needs no change of an inode without a name.
+            numbers.append(end if self.log.end > end else 0)
+        of_batch = numbers[: sent.changes]
+        if any(of_batch):
+            made = [(one.made, one.made) for one in changes[: sent.changes] if one.made]
+            self.log.send(records.Sending(sent.log, sent.batch, of_batch, made))
+        return lost
+
+    def _make_again(self, change: Made, *, is_sent: bool) -> None:
+        request, after = change.request, change.after[0]
+        if isinstance(request, Publish):
+            self._store(
+                *(after.inode, after.size, after.stored_bytes, after.mtime_ns, None),
+                change.time_ns,
+                is_sent=is_sent,
+            )
+            return
+        if isinstance(request, RemoveDirectory):
+            self.tree.is_empty(after.inode)
+        self._carry_out(request, is_sent=is_sent, time_ns=change.time_ns, number=change.made)
+
+    def _agree_with(self, changes: Sequence[Made]) -> None:
+        """The changes were made under exclusive promises, so they tell what the servers had before.
+        The tree may know less, or something older."""
+        seen: set[int] = set()
+        made = {change.made for change in changes}
+        names: dict[int, dict[bytes, Named | None]] = {}
+        for change in changes:
+            if change.before is not None and change.before.inode not in seen:
+                self._learn(change.before)
+            for (directory, name), found in _names_before(change):
+                if directory not in made:
+                    names.setdefault(directory, {}).setdefault(name, found)
+            for attributes in change.after:
+                if attributes.inode not in seen and attributes.inode != change.made:
+                    self._learn(attributes, only_missing=True)
+                seen.add(attributes.inode)
+        for directory, wanted in names.items():
+            inode = self.tree.inode(directory)
+            known = {name: self.tree.find(directory, name) for name in wanted}
+            told = {name: one.inode if one else 0 for name, one in wanted.items()}
+            if inode is not None and known != told:
+                self.tree.names_are((inode.attributes(), wanted))
+
+    def _learn(self, attributes: Attributes, *, only_missing: bool = False) -> None:
+        is_missing = self.tree.inode(attributes.inode) is None
+        if (is_missing or not only_missing) and self.tree.node(attributes):
+            self.tree.check_name(attributes.inode)
+
+    def _keep_base(self, number: int, origin: Origin | None) -> None:
+        is_first = not self.log.stores(number)
+        self.log.keep_bases([number])
+        base = self.log.base(number)
+        if base is None or origin is None or origin.data_version >= records.LOCAL_VERSIONS:
+            return
+        if is_first and base.attributes.data_version != origin.data_version:
+            self.log.rebase(replace(base.attributes, **origin._asdict()))
+
+    def _lock(self, request: Request[Any]) -> Message:
+        try:
+            return self.locks.answer(request)
+        except TideError as error:
+            if error.code is Code.STALE_HANDLE:
+                raise _not_cached(error.detail) from None
+            raise
+
+
+def _names_before(change: Made) -> list[tuple[tuple[int, bytes], Named | None]]:
+    """The names that a change uses, and what they stood for before."""
+    request, before = change.request, change.before
+    own = None if before is None else Named(before.inode, before.kind)
+    match request:
+        case Unlink() | RemoveDirectory():
+            return [((request.parent, request.name), own)]
+        case Rename():
+            gone = change.after[3] if change.after[3:] else None
+            displaced = None if gone is None else Named(gone.inode, gone.kind)
+            return [
+                ((request.parent, request.name), own),
+                ((request.new_parent, request.new_name), displaced),
+            ]
+        case Create() | MakeDirectory() | MakeSymlink() | Link():
+            return [((request.parent, request.name), None)]
+    return []
+
+
+def _promised(reply: Message) -> Message:
+    """Nobody else can change what only this machine sees."""
+    return replace(reply, promised=True) if hasattr(reply, "promised") else reply
+
+
+def _not_cached(what: str) -> TideError:
+    return TideError(Code.NOT_CACHED, what)

@@ -1,0 +1,87 @@
+"""Locks among the processes of this machine, while it answers in place of the servers. Pure.
+
+They are held in a lock table of the metaservers' own, in memory: locks end with this process, as do
+all open files of the mount. The locks that were held when the servers were lost are in it from the
+start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message, Request
+from ....fs.messages.locks import (
+    GetSessionLocks,
+    LockAnswer,
+    LocksGranted,
+    SessionLocks,
+    SetLock,
+    TestLock,
+    Unlock,
+    Withdraw,
+)
+from ....metaserver.state import effects
+from ....metaserver.state.effects import Context, Effect
+from ....metaserver.state.kv_memory import MemoryKeyValue
+from ....metaserver.state.locks.queries import blocking_lock
+from ....metaserver.state.operations.registry import decide
+from ....metaserver.state.records import SessionRecord
+from ....metaserver.state.tables.catalog import Tables
+from ....metaserver.state.tables.inodes import Inodes
+
+REQUESTS = (SetLock, Unlock, Withdraw, TestLock, GetSessionLocks)
+TOKEN = 1
+"""The fencing token of all locks that are granted here: lower than those of the servers, which must
+not refuse the next holder of a lock for it."""
+FIRST_TICKET = 1 << 60
+"""Tickets of the servers are lower, so none is taken for one of here."""
+
+
+class LocalLocks:
+    """The locks of one session."""
+
+    def __init__(self, inodes: Inodes) -> None:
+        """``inodes``: those that can be locked."""
+        self.granted: Callable[[LocksGranted], None] = lambda notice: None
+        """Called when locks are granted that were waited for."""
+        self._inodes = inodes
+        self._tables = Tables(MemoryKeyValue())
+        self._session = 0
+        self._ticket = FIRST_TICKET
+
+    def begin(self, session: int, held: Iterable[SetLock]) -> None:
+        """From now on these locks are held, and no others."""
+        self._tables = Tables(MemoryKeyValue())
+        self._tables.inodes = self._inodes
+        self._tables.sessions.add(SessionRecord(session, b"", "", 0, 0))
+        self._session = session
+        for request in held:
+            try:
+                self.answer(request)
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE:
+                    raise  # else the file was removed, and nobody can open it again
+
+    def answer(self, request: Request[Any]) -> Message:
+        """The reply to one of ``REQUESTS``; all errors that the metaservers give."""
+        if isinstance(request, GetSessionLocks):
+            waiting = [lock.ticket for lock in self._tables.locks.waits_in(self._session)]
+            return SessionLocks(sorted(waiting), [])
+        if isinstance(request, TestLock):
+            return blocking_lock(self._tables, replace(request, session=self._session))
+        perform = decide(self._tables, request, b"", self._session)
+        self._ticket += 1
+        happened: list[Effect] = []
+        reply = perform(Context(self._ticket, 0, happened))
+        for effect in happened:
+            if isinstance(effect, effects.LocksGranted):
+                self.granted(LocksGranted(effect.session, effect.grants))
+        if not isinstance(reply, Message):
+            raise reply
+        if isinstance(reply, LockAnswer) and reply.token:
+            return replace(reply, token=TOKEN)
+        return reply

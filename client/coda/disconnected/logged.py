@@ -1,0 +1,51 @@
+"""Logged changes as requests, and back. Pure."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....fs.codec import convert
+from ....fs.messages.base import METHODS, as_sent
+from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
+from .records import LoggedChange
+
+INODE_FIELDS = ("inode", "parent", "new_parent")
+"""The fields of changes that name inodes."""
+
+
+def request_of(change: LoggedChange) -> Change[Any]:
+    """The request of a logged change."""
+    request: Any = convert(METHODS[change.method], change.fields)
+    return request  # type: ignore[no-any-return]
+
+
+def with_request(change: LoggedChange, request: Change[Any]) -> LoggedChange:
+    """The same change with another request."""
+    return replace(change, method=request.METHOD, fields=list(as_sent(request)))
+
+
+def inodes_of(change: LoggedChange, request: Change[Any]) -> set[int]:
+    """All inodes that a change concerns."""
+    named = {getattr(request, field, 0) for field in INODE_FIELDS}
+    return (named | {change.made, change.target, change.displaced}) - {0}
+
+
+def subject_of(change: LoggedChange, request: Change[Any]) -> int:
+    """The inode that is created, changed, or gets or loses a name."""
+    return change.made or change.target or getattr(request, "inode", 0)
+
+
+def directories_of(request: Change[Any]) -> Iterable[int]:
+    """The directories in which names change."""
+    named = {getattr(request, "parent", 0), getattr(request, "new_parent", 0)}
+    return named - {0}
+
+
+def place_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
+    """The directory and the name that nothing has after a change."""
+    if isinstance(request, Unlink | RemoveDirectory):
+        return request.parent, request.name
+    if isinstance(request, Rename) and not request.flags & RenameFlags.EXCHANGE:
+        return request.parent, request.name
+    return None

@@ -1,0 +1,407 @@
+"""Keeps the log of changes short while it grows. Pure.
+
+These are the optimisations of Coda's client modify log (Kistler and Satyanarayanan 1992, section
+4.4.2). A new change is compared with a few earlier ones of the same inode, so its cost does not
+grow with the log:
+
+| new change | what becomes of it |
+|---|---|
+| bytes of a file | the first such change stands for all, because the newest bytes are sent |
+| attributes | merged with the last such change |
+| a name is moved again | one move, if nothing else has changed in these directories |
+| the last name of an inode goes that was created here | all changes of the inode are dropped |
+| the last name of another inode goes | its bytes and attributes are dropped |
+
+The servers end with the same tree as without this: names, bytes, attributes. Only ctime may differ.
+Three things limit what is merged:
+
+- The servers may have a part of the log for a long time. In no such state may a file or directory
+  be open to more people than it ever was here. So a change of permissions goes to an earlier place
+  only if it takes permissions away.
+- What replaces a file atomically here does so there.
+- A change that is being sent stays as it is.
+"""
+
+from typing import Any, Protocol
+
+from msgspec.structs import astuple, replace
+
+from ....fs.attributes import Kind
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    Publish,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+    Unlink,
+)
+from ....metaserver.state.tables.inode import Inode
+from .logged import directories_of, inodes_of, request_of, subject_of, with_request
+from .records import LoggedChange
+
+_OF_CONTENT = (Publish, SetAttributes, SetXattr, RemoveXattr)
+"""Changes that nobody sees when the inode is gone."""
+
+
+class Trail:
+    """The logged changes of one inode, by their numbers; 0: there is none."""
+
+    __slots__ = ("attributes", "count", "last", "own", "stores")
+
+    def __init__(self) -> None:
+        self.count = 0
+        """How many changes concern the inode."""
+        self.last = 0
+        """The last one that did, which may be gone."""
+        self.own: list[int] = []
+        """Those of the inode itself; not those of names in it."""
+        self.stores: list[int] = []
+        """Those of its bytes."""
+        self.attributes = 0
+        """The last one of its attributes, if others can be merged into it."""
+
+
+class Trails:
+    """Those of all inodes that have logged changes."""
+
+    def __init__(self) -> None:
+        self._of: dict[int, Trail] = {}
+
+    def __contains__(self, inode: int) -> bool:
+        return inode in self._of
+
+    def of(self, inode: int) -> Trail:
+        """That of an inode."""
+        return self._of.get(inode) or Trail()
+
+    def stored(self) -> list[int]:
+        """All files whose bytes were changed."""
+        return [inode for inode, trail in self._of.items() if trail.stores]
+
+    def added(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
+        """There is a change with this number."""
+        for inode in inodes_of(change, request):
+            trail = self._of.setdefault(inode, Trail())
+            trail.count += 1
+            trail.last = max(trail.last, number)
+        trail = self._of[subject_of(change, request)]
+        trail.own.append(number)
+        if isinstance(request, Publish):
+            trail.stores.append(number)
+        elif isinstance(request, SetAttributes):
+            trail.attributes = number
+        elif isinstance(request, SetXattr | RemoveXattr):
+            trail.attributes = 0  # an access list changes the mode, too
+
+    def removed(self, number: int, change: LoggedChange, request: Change[Any]) -> set[int]:
+        """It is gone. The inodes that it concerned."""
+        trail = self._of[subject_of(change, request)]
+        trail.own.remove(number)
+        if isinstance(request, Publish):
+            trail.stores.remove(number)
+        if trail.attributes == number:
+            trail.attributes = 0
+        inodes = inodes_of(change, request)
+        for inode in inodes:
+            self._of[inode].count -= 1
+            if not self._of[inode].count:
+                del self._of[inode]
+        return inodes
+
+
+class Log(Protocol):
+    """The log, as the rules see it."""
+
+    trails: Trails
+
+    def change(self, number: int) -> LoggedChange:
+        """The change with this number."""
+        ...
+
+    def is_open(self, number: int) -> bool:
+        """Whether it may still be changed: it exists, and is not being sent."""
+        ...
+
+    def is_last(self, number: int) -> bool:
+        """Whether no other was added after it."""
+        ...
+
+    def append(self, change: LoggedChange) -> None: ...
+
+    def put(self, number: int, change: LoggedChange) -> None:
+        """Replace a change."""
+        ...
+
+    def remove(self, number: int) -> None: ...
+
+    def inode(self, number: int) -> Inode | None:
+        """An inode as it is here after the new change."""
+        ...
+
+
+def add(log: Log, change: LoggedChange, request: Change[Any]) -> None:
+    """Add a change that was just made here to a log."""
+    match request:
+        case Publish():
+            _store(log, change, request)
+        case SetAttributes():
+            _set_attributes(log, change, request)
+        case SetXattr() | RemoveXattr():
+            if _exists(log, request.inode):
+                log.append(change)
+        case Unlink() | RemoveDirectory():
+            _remove_name(log, change, request)
+        case Rename():
+            _rename(log, change, request)
+        case _:
+            _append_of_names(log, change, request)
+
+
+def _exists(log: Log, number: int) -> bool:
+    """Whether an inode has a name."""
+    inode = log.inode(number)
+    return inode is not None and inode.links > 0
+
+
+def _merged(log: Log, at: int, change: LoggedChange, request: Change[Any]) -> None:
+    """A change takes the place of an earlier one, and counts as old as that."""
+    before = log.change(at)
+    since_ns = before.since_ns or before.time_ns
+    log.put(at, with_request(replace(change, since_ns=since_ns), request))
+
+
+# --- bytes and attributes ---------------------------------------------------------------------
+
+
+def _open_store(log: Log, inode: int) -> int:
+    """The change that brings the servers the newest bytes of a file."""
+    stores = log.trails.of(inode).stores
+    return stores[-1] if stores and log.is_open(stores[-1]) else 0
+
+
+def _store(log: Log, change: LoggedChange, request: Publish) -> None:
+    if not _exists(log, request.inode):
+        return
+    at = _open_store(log, request.inode)
+    if at:
+        _merged(log, at, change, request)
+    else:
+        log.append(change)
+
+
+def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> None:
+    if not _exists(log, request.inode):
+        return
+    request = _with_fixed_times(request, change.time_ns)
+    at = _open_store(log, request.inode)
+    if at and request.mtime_ns is not None:  # it is the time of the newest bytes
+        _merged(log, at, change, replace(request_of(log.change(at)), mtime_ns=request.mtime_ns))
+        request = replace(request, mtime_ns=None)
+        if _is_empty(request):
+            return
+    at = log.trails.of(request.inode).attributes
+    if at and log.is_open(at):
+        before = request_of(log.change(at))
+        assert isinstance(before, SetAttributes)
+        if log.is_last(at) or _may_go_back(log, at, before, request):
+            _merged(log, at, change, _combined(log, before, request))
+            return
+        _drop_times(log, at, atime=request.atime_ns is not None, mtime=request.mtime_ns is not None)
+    log.append(with_request(change, request))
+
+
+def _with_fixed_times(request: SetAttributes, now_ns: int) -> SetAttributes:
+    atime_ns = now_ns if request.atime_now else request.atime_ns
+    mtime_ns = now_ns if request.mtime_now else request.mtime_ns
+    return replace(request, atime_ns=atime_ns, mtime_ns=mtime_ns, atime_now=False, mtime_now=False)
+
+
+def _is_empty(request: SetAttributes) -> bool:
+    return astuple(request) == astuple(SetAttributes(request.inode))
+
+
+def _may_go_back(log: Log, at: int, before: SetAttributes, request: SetAttributes) -> bool:
+    """Whether attributes may be set at the earlier place of others."""
+    if request.uid is not None or request.gid is not None or request.kill_privileges:
+        return False
+    if request.mode is not None and (before.mode is None or request.mode & ~before.mode):
+        return False  # more people would see what is there until then
+    # Names that change in a directory change its mtime.
+    return request.mtime_ns is None or log.trails.of(request.inode).last == at
+
+
+def _combined(log: Log, before: SetAttributes, request: SetAttributes) -> SetAttributes:
+    """Two changes in one. A change of the owner removes set-user-id and the like from a mode that
+    was set before; a mode in the same request stays as it is."""
+    mode = request.mode
+    if mode is None and before.mode is not None:
+        inode = log.inode(request.inode)
+        mode = before.mode if inode is None else inode.mode
+    return SetAttributes(
+        request.inode,
+        mode,
+        before.uid if request.uid is None else request.uid,
+        before.gid if request.gid is None else request.gid,
+        None,
+        before.atime_ns if request.atime_ns is None else request.atime_ns,
+        before.mtime_ns if request.mtime_ns is None else request.mtime_ns,
+        kill_privileges=before.kill_privileges or request.kill_privileges,
+    )
+
+
+def _drop_times(log: Log, at: int, *, atime: bool = False, mtime: bool = False) -> None:
+    """Times that were set by a change are set again by a later one."""
+    before = request_of(log.change(at))
+    assert isinstance(before, SetAttributes)
+    after = replace(
+        before,
+        atime_ns=None if atime else before.atime_ns,
+        mtime_ns=None if mtime else before.mtime_ns,
+    )
+    if after == before:
+        return
+    if _is_empty(after):
+        log.remove(at)
+    else:
+        log.put(at, with_request(log.change(at), after))
+
+
+# --- names ------------------------------------------------------------------------------------
+
+
+def _append_of_names(log: Log, change: LoggedChange, request: Change[Any]) -> None:
+    for directory in directories_of(request):
+        at = log.trails.of(directory).attributes
+        if at and log.is_open(at):
+            _drop_times(log, at, mtime=True)
+    log.append(change)
+
+
+def _keep_time(log: Log, directory: int, given_ns: int = 0) -> None:
+    """The mtime of a directory came from a change of its names that is dropped. ``given_ns``: the
+    one that it gets from the log all the same."""
+    inode = log.inode(directory)
+    if inode is None or not inode.links or inode.mtime_ns == given_ns:
+        return
+    request = SetAttributes(directory, mtime_ns=inode.mtime_ns)
+    change = LoggedChange(request.METHOD, [], inode.mtime_ns)
+    _set_attributes(log, with_request(change, request), request)
+
+
+def _remove_name(log: Log, change: LoggedChange, request: Unlink | RemoveDirectory) -> None:
+    if not _exists(log, change.target):
+        there = _forget(log, change.target, request.parent, request.name)
+        if there == 0:
+            _keep_time(log, request.parent)
+            return
+        if there is not None:
+            change = replace(change, target=there)
+    _append_of_names(log, change, request)
+
+
+def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
+    """An inode has lost its last name, which was this one. Drop the changes of it that nobody will
+    see. What the servers have under that name then, 0: nothing; None: this inode."""
+    trail = log.trails.of(number)
+    own = [(at, log.change(at)) for at in sorted(trail.own) if log.is_open(at)]
+    changes = [(at, change, request_of(change)) for at, change in own]
+    is_all = len(changes) == trail.count
+    is_new = any(change.made == number for _, change, _ in changes)
+    if not is_all or not is_new or any(_is_exchange(request) for *_, request in changes):
+        for at, _, request in changes:
+            if isinstance(request, _OF_CONTENT):
+                log.remove(at)
+        return None
+    there = None
+    for at, change, request in reversed(changes):
+        log.remove(at)
+        for directory in directories_of(request):
+            inode = log.inode(directory)
+            if inode is not None and inode.mtime_ns == change.time_ns:
+                _keep_time(log, directory)
+        if there is None and _name_given(request) == (parent, name):
+            there = change.displaced
+        elif isinstance(request, Rename) and change.displaced:
+            _remove_instead(log, at, change, request)
+    return there
+
+
+def _name_given(request: Change[Any]) -> tuple[int, bytes] | None:
+    """The place where an inode has a name after a change of it."""
+    match request:
+        case Rename():
+            return request.new_parent, request.new_name
+        case Create() | MakeDirectory() | MakeSymlink() | Link():
+            return request.parent, request.name
+    return None
+
+
+def _is_exchange(request: Change[Any]) -> bool:
+    return isinstance(request, Rename) and bool(request.flags & ~RenameFlags.NOREPLACE)
+
+
+def _remove_instead(log: Log, at: int, change: LoggedChange, request: Rename) -> None:
+    """What was moved is gone, so what it has replaced is only removed."""
+    displaced = log.inode(change.displaced)
+    is_directory = displaced is not None and displaced.kind is Kind.DIRECTORY
+    removal = (RemoveDirectory if is_directory else Unlink)(request.new_parent, request.new_name)
+    log.put(at, with_request(replace(change, target=change.displaced, displaced=0), removal))
+
+
+def _rename(log: Log, change: LoggedChange, request: Rename) -> None:
+    if change.displaced == change.target:
+        return  # POSIX rename: two names of one file both stay
+    if change.displaced and not _is_exchange(request) and not _exists(log, change.displaced):
+        there = _forget(log, change.displaced, request.new_parent, request.new_name)
+        if there is not None:
+            change = replace(change, displaced=there)
+    if not _moved_on(log, change, request):
+        _append_of_names(log, change, request)
+
+
+def _moved_on(log: Log, change: LoggedChange, request: Rename) -> bool:
+    """Merge two moves of an inode, if nothing has happened to it or its directories between."""
+    at = log.trails.of(change.target).last
+    before = _move_before(log, at, change, request)
+    if before is None:
+        return False
+    directories = {before.parent, before.new_parent, request.new_parent}
+    if (before.parent, before.name) == (request.new_parent, request.new_name):
+        log.remove(at)
+        if change.target not in log.trails:  # its ctime is new
+            log.append(with_request(replace(change, target=0), SetAttributes(change.target)))
+        for directory in directories:
+            _keep_time(log, directory)
+        return True
+    _merged(log, at, change, replace(request, parent=before.parent, name=before.name))
+    for directory in directories - {before.parent, request.new_parent}:
+        _keep_time(log, directory)
+    if before.parent != request.new_parent:
+        _keep_time(log, before.parent, change.time_ns)
+    return True
+
+
+def _move_before(log: Log, at: int, change: LoggedChange, request: Rename) -> Rename | None:
+    """The change with this number, if a later move can be merged with it."""
+    if not at or not log.is_open(at):
+        return None
+    first, before = log.change(at), request_of(log.change(at))
+    if not isinstance(before, Rename) or first.target != change.target or first.displaced:
+        return None
+    if (before.new_parent, before.new_name) != (request.parent, request.name):
+        return None  # another name of the same file
+    others = [before.parent, before.new_parent, request.new_parent, change.displaced]
+    if any(log.trails.of(inode).last > at for inode in others):
+        return None
+    moved = log.inode(change.target)
+    is_directory = moved is None or moved.kind is Kind.DIRECTORY
+    if is_directory and not log.is_last(at):
+        return None  # the new directory may have been in it
+    return None if _is_exchange(before) or _is_exchange(request) else before

@@ -1,0 +1,56 @@
+"""What people want to know of a mount that can work without servers."""
+
+from __future__ import annotations
+
+from ....fs.attributes import Kind
+from ....fs.messages.mount import ConnectionStatus
+from ....fs.ports.clock import Clock
+from .connectivity import NS_PER_MS
+from .local import Local
+from .servers import DisconnectableServers
+
+
+class Overview:
+    """The connection of one mount, and what it could do without servers."""
+
+    def __init__(self, local: Local, servers: DisconnectableServers, clock: Clock) -> None:
+        self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
+        self._servers = servers
+        self._clock = clock
+
+    def status(self) -> ConnectionStatus:
+        """The connection, and the changes that wait."""
+        connectivity = self._servers.connectivity
+        first = next(self._log.all(), None)
+        age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
+        return ConnectionStatus(
+            state=connectivity.state.value,
+            order=connectivity.order.value,
+            state_ms=(self._clock.monotonic_ns() - connectivity.since_ns) // NS_PER_MS,
+            round_trip_ms=round(connectivity.round_trip_ms),
+            changes=len(self._log),
+            changed_bytes=sum(map(self._stored_bytes, self._log.stored())),
+            oldest_ms=age_ns // NS_PER_MS,
+            limit_percent=self._log.fill.percent,
+            conflicts=sum(1 for _ in self._conflicts.all()),
+            warning=self._log.fill.warning,
+        )
+
+    def _stored_bytes(self, inode: int) -> int:
+        known = self._tree.inode(inode)
+        return 0 if known is None else known.stored_bytes
+
+    def missing(self, inode: int, version_held: int) -> str:
+        """What this machine lacks to use an inode without servers; empty: nothing.
+        ``version_held``: the data version of the bytes that are here; 0: there are none."""
+        self._servers.catch_up()
+        known = self._tree.inode(inode)
+        if known is None:
+            return "its attributes"
+        if known.kind is Kind.DIRECTORY and not self._tree.is_complete(inode):
+            return "some of its names"
+        if known.kind is Kind.FILE and known.size and not version_held:
+            return "its bytes"
+        if known.kind is Kind.FILE and known.size and version_held != known.data_version:
+            return "its newest bytes"
+        return ""

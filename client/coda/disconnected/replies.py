@@ -1,0 +1,221 @@
+"""What the replies of the metaservers say about the tree (`tree.py`). Pure.
+
+Replies may overtake each other. So each piece of knowledge counts at the version of the inode that
+came with it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Any
+
+from ....fs import acl
+from ....fs.attributes import MODE_XATTR, Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message, Request
+from ....fs.messages.locks import LockAnswer
+from ....fs.messages.meta import (
+    Content,
+    Entry,
+    Listing,
+    Lookup,
+    MakeSymlink,
+    Node,
+    ReadDirectory,
+    ReadLink,
+    Removed,
+    RemoveXattr,
+    RenameDone,
+    RenameFlags,
+    SetXattr,
+    Target,
+)
+from ....fs.messages.promises import Claimed, Contents, Nodes
+from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ....fs.snapshot_inodes import is_in_snapshot
+from ....metaserver.state.tables.dentries import Dentry
+from .tree import Named, Tree
+
+LISTED_AT_ONCE = 64
+"""So many directories can be listed side by side."""
+
+
+class _Part:
+    """The beginning of a listing, up to a cookie. ``version``: of the directory at its start."""
+
+    def __init__(self, directory: Attributes) -> None:
+        self.directory = directory
+        self.last = 0
+        self.names: dict[bytes, Dentry] = {}
+        self.attributes: list[Attributes] = []
+
+
+class Replies:
+    """Teaches a tree."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+        self._parts: OrderedDict[int, _Part] = OrderedDict()
+        """By directory."""
+        self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
+            Entry: self._entry,
+            Node: self._node,
+            Claimed: self._node,
+            Listing: self._listing,
+            Target: self._target,
+            Content: self._one,
+            LockAnswer: self._one,
+            Nodes: self._many,
+            Contents: self._many,
+            Removed: self._removed,
+            RenameDone: self._renamed,
+            Restored: self._restored,
+            RestoredEntries: self._restored_entries,
+        }
+
+    def learn(self, request: Request[Any], reply: Message) -> None:
+        """The servers have answered a request."""
+        rule = self._rules.get(type(reply))
+        if rule is not None and not _is_about_view(request, reply):
+            rule(request, reply)
+
+    def refused(self, request: Request[Any], error: TideError) -> None:
+        """The servers have refused a request. That does not say at which version."""
+        if error.code is not Code.NO_ENTRY or not isinstance(request, Lookup):
+            return
+        if self._tree.find(request.parent, request.name) != 0:
+            self._tree.want(request.parent, names=True)
+
+    # --- inodes
+
+    def _one(self, request: Any, reply: Content | LockAnswer | Node) -> None:
+        if self._tree.node(reply.attributes):
+            self._tree.check_name(reply.attributes.inode)
+
+    def _many(self, request: Any, reply: Nodes | Contents) -> None:
+        for attributes in reply.attributes:
+            if not is_in_snapshot(attributes.inode) and self._tree.node(attributes):
+                self._tree.check_name(attributes.inode)
+
+    def _node(self, request: Any, reply: Node) -> None:
+        """An access list changes with the mode, and the mode with it: then all are asked for."""
+        self._one(request, reply)
+        if not isinstance(request, SetXattr | RemoveXattr):
+            return
+        if request.name not in (MODE_XATTR, acl.ACCESS, acl.DEFAULT):
+            value = request.value if isinstance(request, SetXattr) else None
+            self._tree.xattr(reply.attributes, request.name, value)
+
+    def _target(self, request: ReadLink, reply: Target) -> None:
+        if self._tree.inode(request.inode) is not None:
+            self._tree.target(request.inode, reply.target)
+
+    # --- names
+
+    def _entry(self, request: Any, reply: Entry) -> None:
+        self._one(request, Node(reply.parent))
+        self._tree.node(reply.attributes)
+        if isinstance(request, Lookup) and request.name in (b".", b".."):
+            self._tree.check_name(reply.attributes.inode)
+            return
+        if isinstance(request, MakeSymlink):
+            self._tree.target(reply.attributes.inode, request.target)
+        self._names_are((reply.parent, {request.name: _named(reply.attributes)}))
+
+    def _removed(self, request: Any, reply: Removed) -> None:
+        self._one(request, Node(reply.parent))
+        self._names_are((reply.parent, {request.name: None}))
+        self._one(request, Node(reply.attributes))
+
+    def _renamed(self, request: Any, reply: RenameDone) -> None:
+        moved, displaced, stays = reply.attributes, reply.displaced, reply.whiteout
+        for attributes in (moved, reply.whiteout):
+            if attributes is not None:
+                self._tree.node(attributes)
+        for attributes in (reply.parent, reply.new_parent):
+            self._one(request, Node(attributes))
+        if displaced is not None and displaced.inode == moved.inode:  # both names stay
+            self._names_are((reply.parent, {request.name: _named(moved)}))
+            self._names_are((reply.new_parent, {request.new_name: _named(moved)}))
+            return
+        if displaced is not None and request.flags & RenameFlags.EXCHANGE:
+            self._tree.node(displaced)
+            stays = displaced
+        old = {request.name: None if stays is None else _named(stays)}
+        new: dict[bytes, Named | None] = {request.new_name: _named(moved)}
+        if request.parent == request.new_parent:
+            self._names_are((reply.parent, {**old, **new}))
+        else:
+            self._names_are((reply.parent, old), (reply.new_parent, new))
+        if displaced is not None:  # it has lost its name to the other one
+            self._one(request, Node(displaced))
+
+    def _restored(self, request: Restore, reply: Restored) -> None:
+        self._entry(
+            Lookup(request.new_parent, request.new_name), Entry(reply.attributes, reply.parent)
+        )
+        if reply.displaced is not None:
+            self._one(request, Node(reply.displaced))
+
+    def _restored_entries(self, request: RestoreEntries, reply: RestoredEntries) -> None:
+        """A directory with another version is listed again."""
+        self._one(request, Node(reply.directory))
+        for attributes in reply.restored:
+            self._tree.node(attributes, only_known=True)
+
+    def _names_are(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
+        self._tree.names_are(*directories)
+        for directory, names in directories:
+            part = self._parts.get(directory.inode)
+            if part is None:
+                continue
+            for name, found in names.items():
+                before = part.names.pop(name, None)
+                if before is not None and found is not None:  # a new name is in a later part
+                    part.names[name] = Dentry(found.inode, found.kind, before.cookie)
+
+    # --- listings
+
+    def _listing(self, request: ReadDirectory, reply: Listing) -> None:
+        """A directory may change between the parts of its listing. Then it counts as listed at its
+        first version, which is out of date: it will be listed again."""
+        inode = reply.directory.inode
+        self._one(request, Node(reply.directory))
+        for entry in reply.entries:
+            self._tree.node(entry.attributes, only_known=True)
+        part = self._parts.pop(inode, None)
+        if request.cookie == 0:
+            part = _Part(reply.directory)
+        if part is None or part.last != request.cookie:
+            return
+        known = self._tree.inode(inode)
+        if known is None or known.data_version != reply.directory.data_version:
+            self._tree.want(inode, names=True)  # a later reply was faster
+            return
+        for entry in reply.entries:
+            attributes = entry.attributes
+            part.names[entry.name] = Dentry(attributes.inode, attributes.kind, entry.cookie)
+            part.attributes.append(attributes)
+            part.last = entry.cookie
+        if reply.end:
+            for attributes in part.attributes:
+                self._tree.node(attributes)
+            self._tree.all_names(part.directory, part.names)
+            return
+        self._parts[inode] = part
+        if len(self._parts) > LISTED_AT_ONCE:
+            self._parts.popitem(last=False)
+
+
+def _is_about_view(request: Request[Any], reply: Message) -> bool:
+    """Whether a reply is about a snapshot or the trash. The tree has neither: its tables refuse
+    their numbers, and their names are in no listing."""
+    found = reply.directory if isinstance(reply, Listing) else getattr(reply, "attributes", None)
+    if isinstance(found, Attributes) and is_in_snapshot(found.inode):
+        return True
+    return isinstance(request, Lookup) and is_in_snapshot(request.parent)
+
+
+def _named(attributes: Attributes) -> Named:
+    return Named(attributes.inode, Kind(attributes.kind))

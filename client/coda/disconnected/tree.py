@@ -1,0 +1,600 @@
+"""The tree as far as this machine knows it, in the tables of the metaservers' state machine.
+
+While the servers can be reached, it learns from their replies (`replies.py`). When they cannot,
+this machine carries out requests on it itself, by the servers' own rules (`emulator.py`).
+
+A directory is *complete* when all its names are known. That is so at one data version, which is
+stored with it. When the servers have a later version, the names may be out of date. They are kept
+until newer ones are known, as an old listing is better than none, and the directory is *wanted*:
+somebody should list it (`client/coda/hoard/used_inodes.py`). The same holds for extended
+attributes.
+
+Each change of a name raises the data version of its directory by one. So when as many names differ
+from what was known as there were changes, no other name has changed. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.codec import convert, pack, unpack
+from ....fs.ids import ROOT
+from ....metaserver.state import keys
+from ....metaserver.state.kv import KeyValue
+from ....metaserver.state.machine import State
+from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
+from ....metaserver.state.tables.inode import UNCOUNTED, Inode
+from . import records
+
+INODES_END = 1 << 56
+"""The state machine knows no inode at or above the next number that it would give out."""
+NO_VERSION = 0
+"""All names, or extended attributes, are known as they are here: at no version of the servers."""
+DEPTH_MAX = 1_000
+
+
+KnownInode = Inode
+"""The record of an inode, for others in the client."""
+
+
+class Named(NamedTuple):
+    """What a name stands for."""
+
+    inode: int
+    kind: Kind
+
+
+class Wanted(NamedTuple):
+    """An inode of which more should be known. ``names``: also what is in the directory."""
+
+    inode: Inode
+    names: bool
+
+
+class Tree:
+    """The known part of the tree."""
+
+    def __init__(self, kv: KeyValue) -> None:
+        self.kv = kv
+        self.mounted: int = ROOT
+        """The directory at the mount point. Like the root it needs no name."""
+        self.state = State(kv)
+        self.tables = self.state.tables
+        self.tables.totals.version = records.STATE_VERSION
+        self.tables.totals.next_inode = INODES_END
+        self.changed_here: Callable[[int], bool] = lambda inode: False
+        """Whether an inode has changes that no server knows. What the servers say of it is older
+        then."""
+        self.replaced: set[int] = set()
+        """Files with other bytes than when they were seen first."""
+        self.guessed: set[int] = set()
+        """Directories whose names were told as they were known here, at another version than the
+        latest one."""
+        self._seen: dict[int, int] = {}
+        """The latest ``change`` that the servers have told of inodes: most replies say nothing
+        new."""
+        self.count = 0
+        """The number of known inodes, without those that were created here."""
+        for key, _ in kv.scan(keys.INODE):
+            self.count += _is_of_servers(keys.last_number(key))
+
+    # --- what is known
+
+    def inode(self, number: int) -> Inode | None:
+        """An inode, if it is known."""
+        return self.tables.inodes.get(number)
+
+    def is_complete(self, directory: int) -> bool:
+        """Whether all names of a directory are known."""
+        return self._listed_at(directory) is not None
+
+    def _listed_at(self, directory: int) -> int | None:
+        """The data version at which a directory was complete; None: it is not."""
+        packed = self.kv.get(keys.numbered(records.COMPLETE, directory))
+        return None if packed is None else int(unpack(packed))
+
+    def find(self, directory: int, name: bytes) -> int | None:
+        """The inode of a name, 0: it does not exist; None: that is not known."""
+        found = self.tables.names.resolve(directory, name)
+        if found:
+            return found
+        return 0 if self.is_complete(directory) else None
+
+    def names(self, directory: int) -> list[tuple[bytes, int]]:
+        """The known names of a directory with their inodes, in the order of its listing."""
+        return [(one.name, one.inode) for one in self.tables.names.listing(directory, 0)]
+
+    def has_target(self, link: int) -> bool:
+        """Whether the target of a symbolic link is known."""
+        return self.kv.get(keys.numbered(keys.INLINE, link)) is not None
+
+    def has_xattrs(self, inode: Inode) -> bool:
+        """Whether all extended attributes of an inode are known, those of today or earlier ones."""
+        return not inode.xattrs or self._xattrs_at(inode.number) is not None
+
+    def _xattrs_at(self, inode: int) -> int | None:
+        packed = self.kv.get(keys.numbered(records.XATTRS, inode))
+        return None if packed is None else int(unpack(packed))
+
+    def is_listed(self, directory: Inode) -> bool:
+        """Whether all names of a directory are known as the servers had them when they last said
+        something about it."""
+        return self.was_listed(directory.number, directory.data_version)
+
+    def was_listed(self, directory: int, version: int) -> bool:
+        """Whether all names are known that a directory had at this version."""
+        return self._listed_at(directory) == version
+
+    def lacks(self, inode: Inode) -> bool:
+        """Whether extended attributes or the target of a link are not known, or out of date."""
+        if inode.xattrs and self._xattrs_at(inode.number) != inode.change:
+            return True
+        return inode.kind is Kind.SYMLINK and not self.has_target(inode.number)
+
+    def complete(self) -> list[int]:
+        """All complete directories."""
+        return [keys.last_number(key) for key, _ in self.kv.scan(records.COMPLETE)]
+
+    # --- where it is
+
+    def place(self, inode: int) -> tuple[int, bytes] | None:
+        """The directory and a name of an inode; if it has none any more, a former one."""
+        former = None
+        for place in self._places(inode):
+            if self.tables.names.resolve(*place) == inode:
+                return place
+            former = place
+        return former
+
+    def _places(self, inode: int) -> Iterator[tuple[int, bytes]]:
+        for key, _ in self.kv.scan(keys.numbered(records.PLACE, inode)):
+            yield int.from_bytes(key[9:17], "big"), key[17:]
+
+    def mount(self, directory: int) -> None:
+        """This one is at the mount point. If its place is not known it counts as below the root,
+        where the search of a rename for the ancestors of a directory ends."""
+        self.mounted, known = directory, self.inode(directory)
+        if known is not None and not known.parent:
+            known.parent = ROOT
+            self.tables.inodes.put(known)
+
+    @property
+    def top(self) -> int:
+        """Where paths begin: at the root, or at a mounted volume whose place is not known."""
+        return self.mounted if self.place(self.mounted) is None else ROOT
+
+    def path(self, inode: int) -> str:
+        """The path of an inode within the mount, for people."""
+        names: list[str] = []
+        while inode != ROOT and len(names) < DEPTH_MAX:
+            place = self.place(inode)
+            if place is None and inode == self.mounted:
+                break
+            if place is None:
+                return "/".join([f"(inode {inode})", *reversed(names)])
+            inode, name = place
+            names.append(name.decode(errors="backslashreplace"))
+        return "/" + "/".join(reversed(names))
+
+    def place_is(self, inode: int, directory: int, name: bytes) -> None:
+        """An inode has this name. A directory has no other one."""
+        self.kv.put(_place_key(inode, directory, name), b"")
+        known = self.inode(inode)
+        if known is None or known.kind is not Kind.DIRECTORY:
+            return
+        for place in list(self._places(inode)):
+            if place != (directory, name):
+                self._lost_name(*place, inode)
+        if known.parent != directory:
+            known.parent = directory
+            self.tables.inodes.put(known)
+
+    # --- learning about inodes
+
+    def node(self, attributes: Attributes, *, only_known: bool = False) -> bool:
+        """The servers have an inode like this, or had it: replies may overtake each other. Whether
+        it was not known: then the caller gives it a name, or calls ``check_name``."""
+        number = attributes.inode
+        if attributes.change <= self._seen.get(number, 0) or self.changed_here(number):
+            return False
+        known = self.inode(number)
+        if known is None:
+            if only_known:
+                return False
+            self.count += _is_of_servers(number)
+        elif attributes.change <= known.change:
+            self._seen[number] = known.change
+            return False
+        elif known.data_version != attributes.data_version and known.kind is Kind.FILE:
+            self.replaced.add(number)
+        inode = _inode(attributes, known)
+        if number == self.mounted:
+            inode.parent = inode.parent or ROOT  # see ``mount``
+        self.tables.inodes.put(inode)
+        self._seen[number] = attributes.change
+        if known is not None and bool(known.xattrs) != attributes.has_xattrs:
+            self._xattrs_appeared(known)
+        if not inode.links:
+            self._lost_all_names(number)
+            return False
+        if self.lacks(inode):
+            self.want(number)
+        if inode.kind is Kind.DIRECTORY:
+            self._directory_changed(inode, attributes)
+        return known is None
+
+    def _xattrs_appeared(self, before: Inode) -> None:
+        """An inode had extended attributes before, and has none, or the other way round."""
+        key = keys.numbered(records.XATTRS, before.number)
+        if before.xattrs:
+            self.tables.xattrs.drop_all(before.number)
+            self.kv.delete(key)
+        else:
+            self.kv.put(key, pack(before.change))
+
+    def _directory_changed(self, inode: Inode, attributes: Attributes) -> None:
+        if not inode.size:
+            self.all_names(attributes, {})
+        elif self.is_complete(inode.number) and not self.is_listed(inode):
+            self.want(inode.number, names=True)
+
+    def take_replaced(self) -> set[int]:
+        """Files of which the bytes here may be of an earlier version."""
+        replaced, self.replaced = self.replaced, set()
+        return replaced
+
+    def take_guessed(self) -> set[int]:
+        """The directories whose names may not be those of their latest version."""
+        guessed, self.guessed = self.guessed, set()
+        return guessed
+
+    def show_version(self, number: int, version: int, size: int, mtime_ns: int | None) -> bool:
+        """A file has the bytes of this data version until the servers say something about it again;
+        whether it had others."""
+        inode = self.inode(number)
+        if inode is None or inode.data_version == version or self.changed_here(number):
+            return False
+        inode.data_version, inode.size = version, size
+        inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
+        self._seen.pop(number, None)
+        inode.change -= 1  # what the servers have said counts as news then
+        inode.ctime_ns -= 1  # this is no state that the servers had: see ``was_only_marked``
+        self.tables.inodes.put(inode)
+        return True
+
+    def sent_as(self, number: int, version: int) -> int:
+        """The data version that the bytes of a file got on the servers which it had here at this
+        one; 0: they have not got them."""
+        packed, known = self.kv.get(keys.numbered(records.SENT, number)), self.inode(number)
+        if packed is None or known is None:
+            return 0
+        found: Any = unpack(packed)
+        # An earlier release did not store the second one: it counts as the present version.
+        here, there = found if isinstance(found, list) else (found, known.data_version)
+        return there if here == version else 0
+
+    def adopt(self, attributes: Attributes) -> None:
+        """No change of an inode is left that the servers do not know: they have it like this."""
+        known = self.inode(attributes.inode)
+        self._seen.pop(attributes.inode, None)
+        if known is not None:
+            if known.data_version > records.LOCAL_VERSIONS:
+                versions = [known.data_version, attributes.data_version]
+                self.kv.put(keys.numbered(records.SENT, known.number), pack(versions))
+            known.change = 0
+            self.tables.inodes.put(known)
+            for place in list(self._places(known.number)):
+                if self.tables.names.resolve(*place) != known.number:
+                    self.kv.delete(_place_key(known.number, *place))
+            if known.kind is Kind.DIRECTORY:
+                self._adopt_directory(known, attributes)
+                return
+        self.node(attributes)
+
+    def _adopt_directory(self, known: Inode, attributes: Attributes) -> None:
+        """The attributes may be from before the last change of a name, and others may have changed
+        names as well. So the names stay as they are here until the servers say more."""
+        number, was_complete = known.number, self.is_complete(known.number)
+        self.guessed.add(number)
+        self.node(replace(attributes, size=known.size or attributes.size))
+        if was_complete:
+            self.begin_names(number)
+            self.want(number, names=True)
+        elif self.is_complete(number):  # it has no name that is known
+            self.not_complete(number)
+        if known.size != attributes.size:
+            self._size_is(number, known.size)
+
+    def _size_is(self, directory: int, names: int) -> None:
+        """A directory has so many names here. What the servers have said of it counts as news."""
+        inode = self.tables.inodes.require(directory)
+        inode.size, inode.change = names, inode.change - 1
+        self.tables.inodes.put(inode)
+        self._seen.pop(directory, None)
+
+    def target(self, link: int, target: bytes) -> None:
+        """The target of a symbolic link, which never changes."""
+        self.kv.put(keys.numbered(keys.INLINE, link), target)
+
+    def all_xattrs(self, number: int, change: int, values: Mapping[bytes, bytes]) -> None:
+        """An inode had these extended attributes, and no others, at this ``change``."""
+        inode = self.inode(number)
+        if inode is not None and change >= inode.change:
+            self._xattrs_are(inode, values, change)
+
+    def _xattrs_are(self, inode: Inode, values: Mapping[bytes, bytes], change: int) -> None:
+        number = inode.number
+        if self.changed_here(number) or not inode.xattrs:
+            return  # its attributes say so
+        self.tables.xattrs.drop_all(number)
+        for name, value in values.items():
+            self.kv.put(keys.named(keys.XATTR, number, name), value)
+        inode.xattrs = len(values) or UNCOUNTED
+        self.tables.inodes.put(inode)
+        self.kv.put(keys.numbered(records.XATTRS, number), pack(change))
+
+    def begin_xattrs(self, inode: int) -> None:
+        """All extended attributes of an inode are known, as this machine has changed them."""
+        self.kv.put(keys.numbered(records.XATTRS, inode), pack(NO_VERSION))
+
+    def xattr(self, attributes: Attributes, name: bytes, value: bytes | None) -> None:
+        """This machine has set an extended attribute, or removed it, which led to these attributes.
+        The caller knows that no other one has changed with it; before it, one may have."""
+        number, change = attributes.inode, attributes.change
+        inode, known_at = self.inode(number), self._xattrs_at(number)
+        if inode is None or inode.change != change or known_at is None:
+            return
+        values = dict(self.tables.xattrs.of(number))
+        values.pop(name, None)
+        if value is not None:
+            values[name] = value
+        self._xattrs_are(inode, values, change if known_at == change - 1 else known_at)
+
+    # --- learning about names
+
+    def names_are(self, *directories: tuple[Attributes, Mapping[bytes, Named | None]]) -> None:
+        """What some names stood for when their directories had these attributes; None: nothing."""
+        found = [(one, self._news(one, names)) for one, names in directories]
+        for directory, news in found:
+            for name, (before, _) in news.items():
+                if before is not None:
+                    self._leave(directory.inode, name, before.inode)
+        for directory, news in found:
+            for name, (before, now) in news.items():
+                if now is not None:  # a name that gets another inode keeps its position
+                    cookie = self._next_cookie(directory.inode) if before is None else before.cookie
+                    self._enter(directory.inode, name, Dentry(now.inode, now.kind, cookie))
+            self._learned(directory, len(news))
+
+    def _news(
+        self, directory: Attributes, names: Mapping[bytes, Named | None]
+    ) -> dict[bytes, tuple[Dentry | None, Named | None]]:
+        """The names that stand for something else than was known, with both."""
+        inode = self.inode(directory.inode)
+        if inode is None or self.changed_here(inode.number):
+            return {}
+        if inode.data_version != directory.data_version:  # a later reply was faster
+            for found in names.values():
+                if found is not None:
+                    self.check_name(found.inode)
+            return {}
+        news = {}
+        for name, now in names.items():
+            before = self.tables.names.find(inode, name)
+            if (before and before.inode) != (now and now.inode):
+                news[name] = before, now
+        return news
+
+    def others_made(self, directory: int, name: bytes, attributes: Attributes) -> None:
+        """The servers have a name in a directory that was changed here, beside its other names."""
+        self.node(attributes)
+        inode, found = self.inode(directory), self.inode(attributes.inode)
+        if inode is None or found is None or self.tables.names.resolve(directory, name):
+            return
+        inode.size += 1
+        inode.links += found.kind is Kind.DIRECTORY
+        inode.data_changed(inode.mtime_ns)  # who has listed it lists it again
+        self.tables.inodes.put(inode)
+        self._enter(directory, name, Dentry(found.number, found.kind, self._next_cookie(directory)))
+
+    def _learned(self, directory: Attributes, news: int) -> None:
+        """So many names of a directory were new."""
+        number, version = directory.inode, directory.data_version
+        if self.changed_here(number):
+            return
+        listed_at = self._listed_at(number)
+        if news and listed_at == version - news:
+            self._is_complete(number, version)
+        elif listed_at != version:
+            self.want(number, names=True)
+
+    def _next_cookie(self, directory: int) -> int:
+        """A position behind all known names."""
+        inode = self.tables.inodes.require(directory)
+        inode.next_cookie += 1
+        self.tables.inodes.put(inode)
+        return inode.next_cookie - 1
+
+    def all_names(self, directory: Attributes, names: Mapping[bytes, Dentry]) -> None:
+        """A directory had these names and no others when it had these attributes."""
+        number = directory.inode
+        inode = self.inode(number)
+        if inode is None or self.changed_here(number):
+            return
+        for listed in list(self.tables.names.listing(number, 0)):
+            there = names.get(listed.name)
+            if there is None or (there.inode, there.cookie) != (listed.inode, listed.cookie):
+                self._leave(number, listed.name, listed.inode)
+        for name, dentry in names.items():
+            if self.kv.get(keys.named(keys.DENTRY, number, name)) is None:
+                self._enter(number, name, dentry)
+        last = max((dentry.cookie for dentry in names.values()), default=0)
+        if inode.next_cookie <= last:
+            inode = self.inode(number) or inode
+            inode.next_cookie = last + 1
+            self.tables.inodes.put(inode)
+        self._is_complete(number, directory.data_version)
+        if directory.data_version != inode.data_version:
+            self.want(number, names=True)
+
+    def is_empty(self, directory: int) -> None:
+        """Nothing is in a directory, whatever is known."""
+        inode = self.inode(directory)
+        if inode is not None and inode.size:
+            self.forget_names(directory)
+            inode = self.tables.inodes.require(directory)
+            inode.size = 0
+            self.tables.inodes.put(inode)
+
+    def not_complete(self, directory: int) -> None:
+        """A directory may have names that are not known."""
+        self.kv.delete(keys.numbered(records.COMPLETE, directory))
+        self.want(directory, names=True)
+
+    def begin_names(self, directory: int) -> None:
+        """All names of a directory are known, as this machine has changed or created it."""
+        self._is_complete(directory, NO_VERSION)
+
+    def _is_complete(self, directory: int, version: int) -> None:
+        self.kv.put(keys.numbered(records.COMPLETE, directory), pack(version))
+
+    def _enter(self, directory: int, name: bytes, dentry: Dentry) -> None:
+        self.kv.put(keys.named(keys.DENTRY, directory, name), pack(dentry))
+        self.kv.put(keys.paired(keys.LISTING, directory, dentry.cookie), pack((dentry.inode, name)))
+        self.place_is(dentry.inode, directory, name)
+
+    def _leave(self, directory: int, name: bytes, inode: int) -> None:
+        """A name does not stand for this inode any more."""
+        self.kv.delete(_place_key(inode, directory, name))
+        key = keys.named(keys.DENTRY, directory, name)
+        packed = self.kv.get(key)
+        dentry = None if packed is None else Dentry(*unpack(packed))
+        if dentry is not None and dentry.inode == inode:
+            self.kv.delete(key)
+            self.kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
+        self.check_name(inode)
+
+    def check_name(self, inode: int) -> None:
+        """An inode without any known name is forgotten soon."""
+        if inode not in (ROOT, self.mounted) and next(self._places(inode), None) is None:
+            self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
+
+    def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
+        """A name was removed, at an unknown version of its directory."""
+        self._leave(directory, name, inode)
+        if self.is_complete(directory):
+            self.begin_names(directory)
+        self.want(directory, names=True)
+
+    def _lost_all_names(self, inode: int) -> None:
+        for place in list(self._places(inode)):
+            self._lost_name(*place, inode)
+        self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
+
+    # --- what should be asked for
+
+    def want(self, inode: int, *, names: bool = False) -> None:
+        """Something that goes with an inode is not known, or out of date. ``names``: all names of a
+        directory, because it is in use."""
+        key = keys.numbered(records.WANTED, inode)
+        if names or self.kv.get(key) is None:
+            self.kv.put(key, pack(names))
+
+    def wanted(self, count: int) -> list[Wanted]:
+        """Some inodes of which more should be known."""
+        found = []
+        for key, packed in list(islice(self.kv.scan(records.WANTED), count)):
+            inode, names = self.inode(keys.last_number(key)), bool(unpack(packed))
+            if inode is not None and inode.links:
+                names = names and not self.is_listed(inode)
+                if names or self.lacks(inode):
+                    found.append(Wanted(inode, names))
+                    continue
+            self.kv.delete(key)
+        return found
+
+    def give_up(self, inode: int) -> None:
+        """What is wanted of an inode cannot be had."""
+        self.kv.delete(keys.numbered(records.WANTED, inode))
+
+    # --- forgetting
+
+    def drop_nameless(self, count: int, is_open: Callable[[int], bool]) -> int:
+        """Forget some inodes that have no name any more; how many there were."""
+        dropped = 0
+        for key, _ in list(islice(self.kv.scan(keys.ORPHAN), count)):
+            number = keys.last_number(key)
+            if self.changed_here(number) or is_open(number):
+                continue
+            inode = self.inode(number)
+            if inode is not None and inode.links and next(self._places(number), None) is not None:
+                self.kv.delete(key)  # it was found under another name
+            else:
+                self._forget(number)
+                dropped += 1
+        return dropped
+
+    def _forget(self, number: int) -> None:
+        """Delete everything about an inode. What is in a directory loses its name."""
+        self.forget_names(number)
+        self._lost_all_names(number)
+        self.tables.xattrs.drop_all(number)
+        was_known = self.kv.delete(keys.numbered(keys.INODE, number))
+        self.count -= was_known and _is_of_servers(number)
+        for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
+            self.kv.delete(keys.numbered(prefix, number))
+        self.replaced.discard(number)
+        self._seen.pop(number, None)
+
+    def forget_names(self, directory: int) -> None:
+        """Forget what is in a directory."""
+        for listed in list(self.tables.names.listing(directory, 0)):
+            self._leave(directory, listed.name, listed.inode)
+        self.kv.delete(keys.numbered(records.COMPLETE, directory))
+
+
+def _inode(attributes: Attributes, known: Inode | None) -> Inode:
+    """The record of an inode. ``known``: the one before, for what no reply says."""
+    inode = Inode(
+        attributes.inode,
+        attributes.kind,
+        attributes.mode,
+        attributes.links,
+        attributes.uid,
+        attributes.gid,
+        attributes.device,
+        attributes.size,
+        attributes.stored_bytes,
+        attributes.atime_ns,
+        attributes.mtime_ns,
+        attributes.ctime_ns,
+        attributes.change,
+        attributes.data_version,
+        next_cookie=FIRST_COOKIE,
+        chunks=int(attributes.kind is Kind.FILE),  # the bytes are not in the inode here
+        xattrs=UNCOUNTED if attributes.has_xattrs else 0,
+        caching=attributes.caching,
+    )
+    if known is not None:
+        inode.parent, inode.next_cookie = known.parent, known.next_cookie
+        if attributes.has_xattrs and known.xattrs:
+            inode.xattrs = known.xattrs
+    return inode
+
+
+def _is_of_servers(inode: int) -> bool:
+    return inode < records.FIRST_LOCAL_INODE
+
+
+def _place_key(inode: int, directory: int, name: bytes) -> bytes:
+    return keys.paired(records.PLACE, inode, directory) + name
+
+
+def decoded(kind: type[Any], packed: bytes) -> Any:
+    """A record of this machine's own."""
+    return convert(kind, unpack(packed))

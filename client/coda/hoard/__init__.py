@@ -1,0 +1,1 @@
+"""The hoard: files and names that are fetched in advance for offline use."""

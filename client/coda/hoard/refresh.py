@@ -1,0 +1,102 @@
+"""Fetches what goes with inodes: names, link targets, extended attributes, and bytes.
+
+All of it comes through the mount's own caches, and the tree of what is known here
+(`client/coda/disconnected/tree.py`) learns from the replies.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
+from ....fs.messages.promises import GetContents
+from ...cache.attributes import AttributesCache
+from ...servers.future import settled, then
+from ...vfs.metadata import Metadata
+from ...vfs.vfs import Vfs
+from ..disconnected.servers import DisconnectableServers
+from ..disconnected.tree import KnownInode, Tree
+
+ATTEMPTS = 3
+RECENT = 65_536
+
+
+class Refresher:
+    """TideError when something cannot be had."""
+
+    def __init__(self, servers: DisconnectableServers, tree: Tree, vfs: Vfs) -> None:
+        self._servers = servers
+        self._tree = tree
+        self._vfs = vfs
+
+    @property
+    def _metadata(self) -> Metadata:
+        return self._vfs.core.metadata
+
+    @property
+    def _attributes(self) -> AttributesCache:
+        return self._vfs.core.metadata.attributes
+
+    def is_promised(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
+        """Whether the names of a directory and the attributes of these inodes are known as the
+        servers have them now."""
+        return self._tree.is_listed(directory) and self._attributes.trusts_all(
+            [directory.number, *inodes]
+        )
+
+    def recently_used(self) -> set[int]:
+        """The inodes that were used last."""
+        return set(self._attributes.recent(RECENT))
+
+    async def names(self, directory: int) -> None:
+        """List a directory. That brings the attributes of everything in it, too."""
+        await self._vfs.core.directories.fetch_names(directory)
+        self._servers.catch_up()
+
+    async def details(self, inode: KnownInode) -> None:
+        """The target of a symbolic link, and extended attributes."""
+        if inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
+            await self._servers.call(ReadLink(inode.number))
+            self._servers.catch_up()
+        if inode.xattrs:
+            await self._xattrs(inode.number)
+
+    async def _xattrs(self, inode: int) -> None:
+        """All must be of one version."""
+        for _ in range(ATTEMPTS):
+            await self._metadata.fetch(inode)
+            before = self._attributes.trusted(inode)
+            if before is None:
+                continue
+            change = before.attributes.change
+            try:
+                names = (await self._servers.call(ListXattrs(inode))).names
+                values = {
+                    name: (await self._servers.call(GetXattr(inode, name))).value for name in names
+                }
+            except TideError as error:
+                if error.code is not Code.NO_ATTRIBUTE:
+                    raise
+                continue
+            after = self._attributes.trusted(inode)
+            if after is not None and after.attributes.change == change:
+                self._servers.catch_up()
+                known = self._tree.inode(inode)
+                if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
+                    return  # the answers are those of this machine, which may be older
+                self._tree.all_xattrs(inode, change, values)
+                return
+        raise TideError(Code.BUSY, "others change it all the time")
+
+    async def small_files(self, inodes: list[int]) -> None:
+        """The bytes of small files, as far as they can be had at once."""
+        asked = self._servers.start_exchange(GetContents(inodes))
+        await then(asked, self._metadata.learn_contents)
+
+    async def file(self, inode: int) -> None:
+        """The bytes of a file. This does not count as reading it."""
+        opened = await settled(self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME))
+        await settled(self._vfs.release(opened.handle))

@@ -1,0 +1,133 @@
+"""What people use works without servers as well, also if they have asked for nothing.
+
+Without servers, a name that is neither known to exist nor known to be absent is an error. So each
+directory in which something was looked up is listed soon after. Link targets and extended
+attributes are fetched as well. And what this machine knows stays within bounds.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import trio
+
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import HOARD_WALK_MS, KNOWN_INODES_MAX, LISTED_BY_ITSELF_MAX, USED_SOON_MS
+from ..disconnected.connectivity import State
+from ..disconnected.servers import DisconnectableServers
+from ..disconnected.tree import Tree, Wanted
+from .refresh import Refresher
+
+log = logging.getLogger(__name__)
+
+WANTED_AT_ONCE = 1_000
+FETCHED_AT_ONCE = 4
+DROPPED_AT_ONCE = 200
+PAUSES = 20
+"""A directory that others change all the time is listed again after so many times as long as that
+takes."""
+
+
+class UsedInodes:
+    """Those of one mount. ``is_hoarded``: an inode must stay known."""
+
+    def __init__(
+        self,
+        servers: DisconnectableServers,
+        tree: Tree,
+        refresher: Refresher,
+        is_hoarded: Callable[[int], bool],
+    ) -> None:
+        self._servers = servers
+        self._tree = tree
+        self._refresher = refresher
+        self._is_hoarded = is_hoarded
+        self._not_before: dict[int, float] = {}
+        """When a directory may be listed again."""
+        self._evict_after = 0.0
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            await trio.sleep(USED_SOON_MS / 1000)
+            if self._servers.state is State.CONNECTED:
+                await self.fetch_wanted()
+                await self.drop()
+
+    async def fetch_wanted(self) -> None:
+        """Ask for what is missing."""
+        now = trio.current_time()
+        self._not_before = {one: time for one, time in self._not_before.items() if time > now}
+        todo = [
+            one
+            for one in self._tree.wanted(WANTED_AT_ONCE)
+            if one.inode.number not in self._not_before
+        ]
+
+        async def work() -> None:
+            while todo and self._servers.state is State.CONNECTED:
+                await self._fetch(todo.pop())
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(len(todo), FETCHED_AT_ONCE)):
+                nursery.start_soon(work)
+
+    async def _fetch(self, one: Wanted) -> None:
+        number, began = one.inode.number, trio.current_time()
+        is_too_long = one.names and one.inode.size > LISTED_BY_ITSELF_MAX
+        try:
+            if is_too_long:
+                self._tree.give_up(number)
+            elif one.names:
+                await self._refresher.names(number)
+            if self._tree.lacks(one.inode):
+                await self._refresher.details(one.inode)
+        except TideError as error:
+            if error.code is Code.NOT_CACHED:
+                return  # the servers were cut off
+            log.debug("inode %d stays incomplete: %s", number, error)
+            self._tree.give_up(number)
+            if error.code is Code.STALE_HANDLE:  # so a name of it is out of date
+                place = self._tree.place(number)
+                if place is not None:
+                    self._tree.want(place[0], names=True)
+        ended = trio.current_time()
+        self._not_before[number] = ended + PAUSES * (ended - began)
+
+    async def drop(self) -> None:
+        """Forget what has no name any more, and what is used least if too much is known."""
+        while self._tree.drop_nameless(DROPPED_AT_ONCE, self._servers.is_open):
+            await trio.lowlevel.checkpoint()
+        if self._tree.count > KNOWN_INODES_MAX and trio.current_time() >= self._evict_after:
+            await self._evict()
+            if self._tree.count > KNOWN_INODES_MAX:  # all of it is in use
+                self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
+
+    async def _evict(self) -> None:
+        """Forget the names in directories that were not used lately, from below. The directories
+        themselves stay."""
+        recent = self._refresher.recently_used()
+        for directory in self._tree.complete():
+            await trio.lowlevel.checkpoint()
+            if self._tree.count <= KNOWN_INODES_MAX * 9 // 10:
+                return
+            inodes = {directory, *(inode for _, inode in self._tree.names(directory))}
+            stays = any(map(self._is_hoarded, inodes)) or any(map(self._tree.changed_here, inodes))
+            if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
+                continue
+            self._tree.forget_names(directory)
+            while self._tree.drop_nameless(DROPPED_AT_ONCE, self._servers.is_open):
+                await trio.lowlevel.checkpoint()
+
+    def _has_names(self, inodes: set[int]) -> bool:
+        """Whether there are known names in one of these directories."""
+        known = (self._tree.inode(inode) for inode in inodes)
+        return any(
+            one is not None
+            and one.kind is Kind.DIRECTORY
+            and one.size > 0
+            and self._tree.is_complete(one.number)
+            for one in known
+        )

@@ -1,0 +1,279 @@
+"""One hoard walk: goes over everything on the list, fetches what is missing, and says what is not
+here.
+
+What has a higher priority comes first. When the hoard has taken its part of the cache, the rest
+stays away: so there is always room for other files, and walks do not undo each other's work.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from ....fs.attributes import Kind
+from ....fs.errors import TideError
+from ....fs.limits import CONTENTS_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
+from ...wholefile.store import Containers
+from ..disconnected.records import HoardEntry
+from ..disconnected.tree import KnownInode, Tree
+from .refresh import Refresher
+
+MISSING_MAX = 1_000
+AT_ONCE = 8
+"""So many directories and files are fetched side by side."""
+STEP = 500
+"""After so many inodes other tasks run."""
+
+
+class Walked(NamedTuple):
+    """What a walk has found so far. ``missing``: the first paths that are not here, each with a
+    reason."""
+
+    objects: int
+    bytes: int
+    fetched: int
+    fetched_bytes: int
+    missing: list[str]
+
+
+class _Item(NamedTuple):
+    """Something that has to be looked at. ``fetches``: a file whose bytes are missing."""
+
+    inode: int
+    path: str
+    recursive: bool = False
+    fetches: bool = False
+
+
+class Walk:
+    """``refresher`` None: it fetches nothing."""
+
+    def __init__(
+        self,
+        tree: Tree,
+        containers: Containers,
+        refresher: Refresher | None,
+        room_bytes: int,
+        told: Callable[[Walked], None],
+    ) -> None:
+        self.priorities: dict[int, int] = {}
+        """Of all inodes that were found, and for which there is room."""
+        self.walked = Walked(0, 0, 0, 0, [])
+        self._tree = tree
+        self._containers = containers
+        self._refresher = refresher
+        self._room_bytes = room_bytes
+        self._told = told
+        self._descended: set[int] = set()
+        self._priority = 0
+        self._todo: list[_Item] = []
+        self._busy = 0
+        self._waiting = trio.lowlevel.ParkingLot()
+        self._steps = 0
+
+    async def run(self, entries: Iterable[HoardEntry]) -> Walked:
+        """The highest priority must come first."""
+        for entry in entries:
+            self._priority = entry.priority
+            found = await self._resolve(entry.path)
+            if found is None:
+                continue
+            self._todo = [_Item(found, entry.path, entry.recursive)]
+            async with trio.open_nursery() as nursery:
+                for _ in range(AT_ONCE if self._refresher is not None else 1):
+                    nursery.start_soon(self._work)
+        return self.walked
+
+    async def _work(self) -> None:
+        """Do what there is to do, until nobody can find more."""
+        while self._todo or self._busy:
+            if not self._todo:
+                await self._waiting.park()
+                continue
+            item = self._todo.pop()
+            self._busy += 1
+            try:
+                await self._visit(item)
+            except TideError as error:
+                self._miss(item.path, str(error))
+            finally:
+                self._busy -= 1
+                self._waiting.unpark_all()
+            self._told(self.walked)
+            self._steps += 1
+            if not self._steps % STEP:
+                await trio.lowlevel.checkpoint()
+
+    def _miss(self, path: str, reason: str) -> None:
+        if len(self.walked.missing) < MISSING_MAX:
+            shown = os.fsencode(path).decode(errors="backslashreplace")
+            self.walked.missing.append(f"{shown}: {reason}")
+
+    # --- finding
+
+    async def _resolve(self, path: str) -> int | None:
+        """The inode of a path. All directories above it become complete."""
+        inode = self._tree.top
+        for name in filter(None, os.fsencode(path).split(b"/")):
+            try:
+                await self._list(inode, [name])
+            except TideError as error:
+                self._miss(path, str(error))
+                return None
+            found = self._tree.find(inode, name)
+            if not found:
+                self._miss(path, "there is no such file" if found == 0 else "it is not known here")
+                return None
+            inode = found
+        return inode
+
+    async def _list(self, directory: int, names: Iterable[bytes] = ()) -> None:
+        """Fetch the names in a directory, unless the servers have promised them and the inodes of
+        these ``names``."""
+        known = self._tree.inode(directory)
+        if self._refresher is None or (known is not None and known.kind is not Kind.DIRECTORY):
+            return
+        inodes = [self._tree.find(directory, name) or 0 for name in names]
+        if known is None or not self._refresher.is_promised(known, inodes):
+            await self._refresher.names(directory)
+
+    async def _visit(self, item: _Item) -> None:
+        if item.fetches:
+            await self._fetch(item)
+            return
+        inode = self._tree.inode(item.inode)
+        if inode is None:
+            self._miss(item.path, "it is not known here")
+        elif inode.kind is Kind.DIRECTORY:
+            await self._visit_directory(inode, item)
+        else:
+            await self._add([(inode, item.path)])
+
+    async def _visit_directory(self, directory: KnownInode, item: _Item) -> None:
+        number = directory.number
+        if number in self._descended:
+            return
+        await self._add([(directory, item.path)])
+        names = [name for name, _ in self._tree.names(number)] if item.recursive else []
+        await self._list(number, names)
+        if not self._tree.is_complete(number):
+            self._miss(item.path, "its names are not known here")
+        if not item.recursive:
+            return
+        self._descended.add(number)
+        found = []
+        for name, child in self._tree.names(number):
+            path = f"{item.path.rstrip('/')}/{os.fsdecode(name)}"
+            inode = self._tree.inode(child)
+            if inode is None:
+                self._miss(path, "it is not known here")
+            elif inode.kind is Kind.DIRECTORY:
+                self._todo.append(_Item(child, path, recursive=True))
+            else:
+                found.append((inode, path))
+        self._waiting.unpark_all()
+        await self._add(found)
+
+    # --- fetching
+
+    async def _add(self, found: Iterable[tuple[KnownInode, str]]) -> None:
+        """These belong to the hoard."""
+        small: dict[int, _Item] = {}
+        for inode, path in found:
+            number = inode.number
+            if number in self.priorities or not self._has_room(inode, path):
+                continue
+            self.priorities[number] = self._priority
+            size = _bytes(inode)
+            self._count(objects=1, size=size)
+            await self._add_details(inode, path)
+            if self._is_here(inode):
+                continue
+            item = _Item(number, path, fetches=True)
+            if self._refresher is None:
+                self._miss(path, self._what_is_here(number))
+            elif inode.size <= INLINE_MAX_BYTES and self._containers.newest(number) is None:
+                small[number] = item
+            else:
+                self._todo.append(item)
+        await self._fetch_small(small)
+
+    async def _add_details(self, inode: KnownInode, path: str) -> None:
+        if self._refresher is not None and self._tree.lacks(inode):
+            try:
+                await self._refresher.details(inode)
+            except TideError as error:
+                self._miss(path, str(error))
+        elif not self._tree.has_xattrs(inode):
+            self._miss(path, "its extended attributes are not known here")
+        elif inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
+            self._miss(path, "its target is not known here")
+
+    def _has_room(self, inode: KnownInode, path: str) -> bool:
+        if len(self.priorities) >= HOARDED_INODES_MAX:
+            self._miss(path, f"more than {HOARDED_INODES_MAX} files are hoarded")
+            return False
+        if self.walked.bytes + _bytes(inode) > self._room_bytes:
+            self._miss(path, "the cache is too small for it (-o cache=SIZE)")
+            return False
+        return True
+
+    def _count(
+        self, *, objects: int = 0, size: int = 0, fetched: int = 0, fetched_bytes: int = 0
+    ) -> None:
+        before = self.walked
+        self.walked = Walked(
+            before.objects + objects,
+            before.bytes + size,
+            before.fetched + fetched,
+            before.fetched_bytes + fetched_bytes,
+            before.missing,
+        )
+
+    def _is_here(self, inode: KnownInode) -> bool:
+        """Whether a file can be read without servers, as they have it."""
+        if inode.kind is not Kind.FILE or not inode.size:
+            return True
+        container = self._containers.newest(inode.number)
+        if container is None or not (container.verified or self._refresher is None):
+            return False
+        return container.changed or container.version == inode.data_version
+
+    def _what_is_here(self, inode: int) -> str:
+        has_older = self._containers.newest(inode) is not None
+        return "only an older version is here" if has_older else "it was not fetched yet"
+
+    async def _fetch_small(self, items: dict[int, _Item]) -> None:
+        """Many small files come with one request."""
+        assert self._refresher is not None or not items
+        numbers = list(items)
+        for start in range(0, len(numbers), CONTENTS_MAX):
+            batch = numbers[start : start + CONTENTS_MAX]
+            if self._refresher is not None and len(batch) > 1:
+                with suppress(TideError):  # then each is asked for
+                    await self._refresher.small_files(batch)
+            for number in batch:
+                inode = self._tree.inode(number)
+                if inode is not None and self._is_here(inode):
+                    self._count(fetched=1, fetched_bytes=inode.size)
+                else:
+                    self._todo.append(items[number])
+            self._told(self.walked)
+        self._waiting.unpark_all()
+
+    async def _fetch(self, item: _Item) -> None:
+        assert self._refresher is not None
+        before = self._containers.newest(item.inode)
+        await self._refresher.file(item.inode)
+        after = self._containers.newest(item.inode)
+        if after is not None and after is not before:
+            self._count(fetched=1, fetched_bytes=after.size)
+
+
+def _bytes(inode: KnownInode) -> int:
+    """The room that a file takes; holes take none."""
+    return min(inode.size, inode.stored_bytes) if inode.kind is Kind.FILE else 0

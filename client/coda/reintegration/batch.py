@@ -1,0 +1,717 @@
+"""Sends runs of logged changes in batches: each is one entry of the metaservers' log.
+
+A batch goes the way of a connected client's modification log (`fs/messages/modlog.py`). It is for
+changes of what nobody else has changed since. Others, and what the servers refuse, go one by one
+(`merge.py`).
+
+1. The servers are asked for all inodes that the run is based on, with one request.
+2. Bytes of large files are written to files without a name, several at a time. Those of small files
+   go with the batch.
+3. All that will be changed is claimed (`claims.py`), and what will be removed or overwritten is
+   compared again.
+4. The journal notes, on stable storage, which changes are in which batch, and the batch is sent.
+5. The journal notes the outcome, in one commit.
+
+After an interruption between 4 and 5 the servers are asked what became of the batch. If they do not
+have it, its number is used up, so that it cannot arrive later. So each change happens once.
+
+In a batch the bytes of a file and later changes of its permissions are together, so nobody can read
+the newest bytes by older permissions.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind, was_only_marked
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import (
+    INLINE_MAX_BYTES,
+    MIB,
+    REINTEGRATED_AT_ONCE_MAX,
+    REINTEGRATED_BYTES_MAX,
+)
+from ....fs.messages.base import as_sent
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    Publish,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+    Unlink,
+)
+from ....fs.messages.modlog import (
+    LOGGED,
+    MAKING,
+    BeginLog,
+    LogBegun,
+    Made,
+    Reintegrate,
+    Reintegrated,
+)
+from ...file_io.file import File
+from ...vfs.core import Core
+from ...wholefile.container import Container, exactly
+from ...wholefile.store import Containers
+from ...wholefile.transfer import Transfers
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..disconnected.logged import (
+    INODE_FIELDS,
+    directories_of,
+    inodes_of,
+    place_freed_by,
+    request_of,
+)
+from ..disconnected.records import Base, LoggedChange, Sending
+from .attributes import may_still_write, with_old_bytes
+from .claims import Claims
+from .questions import MISSED, Questions, each
+from .remote import UNREACHABLE
+
+log = logging.getLogger(__name__)
+
+UPLOADS_AT_ONCE = 8
+UPLOADED_MAX_BYTES = 16 * MIB
+"""Bytes of large files for one batch. If the connection is lost before the batch is sent, they must
+be sent again."""
+
+Settle = Callable[[Mapping[int, Base | None]], None]
+"""Called when the servers have all changes of inodes."""
+
+
+class Item(NamedTuple):
+    """One change in a run. ``container``: the bytes that it publishes."""
+
+    number: int
+    change: LoggedChange
+    request: Change[Any]
+    container: Container | None = None
+
+
+Unit = list[Item]
+"""Changes that must be in the same batch."""
+
+
+class Batches:
+    """Sends batches in one session."""
+
+    def __init__(
+        self,
+        core: Core,
+        claims: Claims,
+        containers: Containers,
+        local: Local,
+        numbers: Numbers,
+        settle: Settle,
+    ) -> None:
+        """``core``: a client that speaks with the servers only."""
+        self._meta = core.meta
+        self._claims = claims
+        self._containers = containers
+        self._log = local.log
+        self._tree = local.tree
+        self._journal = local.journal
+        self._numbers = numbers
+        self._settle = settle
+        self._transfers = Transfers(core)
+        self._there = Questions(core.meta)
+        self._seen: dict[int, int] = {}
+        """The ``change`` of each inode when it was compared."""
+        self._begun: LogBegun | None = None
+        self._next_inode = 0
+        self._batch = 1
+        """The number of the next batch."""
+        self._done = 0
+        """How many changes have left the log."""
+        self._alone: set[int] = set()
+        """Changes that must go one by one."""
+        self._refused: set[int] = set()
+        """Changes that were refused once."""
+
+    async def send(self, is_due: Callable[[LoggedChange], bool]) -> int:
+        """Send the first changes that are due; how many have left the log. 0: the first one must go
+        alone, or is not due."""
+        before = self._done
+        if await self.recover():
+            return self._done - before
+        units = self._next_units(is_due)
+        self._log.hand_out(item.number for unit in units for item in unit)
+        staged: dict[int, File] = {}
+        try:
+            units = await self._readable(await self._unchanged(units))
+            run = [item for unit in units for item in unit]
+            if run:
+                await self._upload(run, staged)
+                if self._alone.isdisjoint(item.number for item in run):
+                    await self._send(run, staged)
+        finally:
+            if self._log.sending is None:
+                self._log.sent()
+            for file in staged.values():
+                await self._transfers.drop(file)
+        return self._done - before
+
+    # --- what can be sent together
+
+    def _next_units(self, is_due: Callable[[LoggedChange], bool]) -> list[Unit]:
+        units: list[Unit] = []
+        taken: set[int] = set()
+        size_bytes = uploaded_bytes = 0
+        for number, change in self._log.all():
+            if number in taken:
+                continue
+            unit = self._unit(number, change, taken) if is_due(change) else None
+            if unit is None:
+                break
+            size_bytes += _inline_bytes(unit[0])
+            container = unit[0].container
+            if container is not None and _is_large(unit[0]):
+                uploaded_bytes += container.data.bytes
+            too_large = size_bytes > REINTEGRATED_BYTES_MAX or uploaded_bytes > UPLOADED_MAX_BYTES
+            if units and (too_large or len(taken) + len(unit) > REINTEGRATED_AT_ONCE_MAX):
+                break
+            units.append(unit)
+            taken.update(item.number for item in unit)
+        return self._without_gap(units)
+
+    def _without_gap(self, units: list[Unit]) -> list[Unit]:
+        """As many units as possible after which nobody misses anything: a name that exists before
+        and after them, such as that of a file which an editor has written anew; or the bytes of a
+        new file."""
+        missing: set[tuple[int, bytes] | int] = set()
+        end = 0
+        for at, unit in enumerate(units, 1):
+            for item in unit:
+                left, taken = _places(item.request)
+                if left and self._tree.find(*left):
+                    missing.add(left)
+                if self._log.stores(item.change.made):
+                    missing.add(item.change.made)
+                missing.discard(taken or 0)
+                if isinstance(item.request, Publish):
+                    missing.discard(item.request.inode)
+            if not missing:
+                end = at
+        return units[: end or len(units)]
+
+    def _unit(self, number: int, change: LoggedChange, taken: set[int]) -> Unit | None:
+        """A change, and what must go with it unless it is ``taken`` by a unit before; None: it must
+        go alone."""
+        request = request_of(change)
+        if change.is_unclear or number in self._alone or not isinstance(request, LOGGED):
+            return None
+        if self._log.is_renamed(request):
+            return None
+        if not isinstance(request, Publish):
+            return [Item(number, change, request)]
+        container = self._containers.newest(request.inode)
+        if container is None or container.changed:
+            return None
+        unit = [Item(number, change, request, container)]
+        for later in sorted(self._log.trails.of(request.inode).own):
+            if later > number and later not in taken:
+                following = self._log.change(later)
+                other = request_of(following)
+                if isinstance(other, SetXattr | RemoveXattr):
+                    return None
+                if isinstance(other, SetAttributes):
+                    unit.append(Item(later, following, other))
+        return unit
+
+    async def _unchanged(self, units: list[Unit]) -> list[Unit]:
+        """The first of these units, up to one that others have interfered with."""
+        run = [item for unit in units for item in unit]
+        made = {item.change.made for item in run} - {0}
+        bases = {inode for item in run for inode in based_on(item)} - made
+        now = await self._there.attributes({self._numbers.there(inode): inode for inode in bases})
+        self._seen = {inode: attributes.change for inode, attributes in now.items()}
+        for inode, attributes in now.items():
+            base = self._log.base(inode)
+            if base is not None and was_only_marked(base.attributes, attributes):
+                self._log.rebase(replace(attributes, inode=inode))
+        needed = needed_names(run)
+        looked_at = [item for item in run if self._must_look(item, made, now, needed)]
+        lost = await self._lost_names(looked_at) | await self._in_small_volumes(run, made)
+        lost |= last_names(run, {inode: one.links for inode, one in now.items()}, self._is_here)
+        for at, unit in enumerate(units):
+            if any(item.number in lost or not self._is_same(item, made, now) for item in unit):
+                if not at:
+                    self._alone.add(unit[0].number)
+                return units[:at]
+        return units
+
+    async def _readable(self, units: list[Unit]) -> list[Unit]:
+        """The first of these units, up to one whose bytes are damaged on this machine's disk."""
+        for at, unit in enumerate(units):
+            container = unit[0].container
+            if container is None or container.verified:
+                continue
+            if not await self._containers.verify(container):
+                self._alone.add(unit[0].number)
+                return units[:at]
+        return units
+
+    def _is_same(self, item: Item, made: set[int], now: Mapping[int, Attributes]) -> bool:
+        """Whether the inodes that a change is based on are as they were."""
+        for inode in based_on(item):
+            if inode in made:
+                continue
+            base, there = self._log.base(inode), now.get(inode)
+            if base is None or there is None or not there.links:
+                return False
+            if not may_still_write(base.attributes, there):
+                return False
+            if isinstance(item.request, SetAttributes):
+                if there.change != base.attributes.change:
+                    return False
+            elif there.kind is Kind.FILE and there.data_version != base.attributes.data_version:
+                return False
+        return True
+
+    def _is_here(self, inode: int) -> bool:
+        """Whether an inode has a name on this machine after all changes."""
+        known = self._tree.inode(inode)
+        return known is not None and known.links > 0
+
+    def _must_look(
+        self, item: Item, made: set[int], now: Mapping[int, Attributes], needed: set[int]
+    ) -> bool:
+        """Whether a name that is replaced or ``needed`` may lead somewhere else by now: others have
+        changed its directory, maybe before this machine did and without its knowledge."""
+        is_replaced = isinstance(item.request, Rename) and item.change.displaced
+        if not is_replaced and item.number not in needed:
+            return False
+        directory, _ = _name_used(item.request)
+        if directory in made:
+            return False
+        base, there = self._log.base(directory), now.get(directory)
+        if base is None or there is None:
+            return True
+        version = base.attributes.data_version
+        return there.data_version != version or not self._tree.was_listed(directory, version)
+
+    async def _lost_names(self, run: Sequence[Item]) -> set[int]:
+        """Of changes that use a name, those for which it leads to something else by now."""
+        lost: set[int] = set()
+
+        async def look(item: Item) -> None:
+            directory, name = _name_used(item.request)
+            found = await self._there.lookup(self._numbers.there(directory), name)
+            if found != self._numbers.there(item.change.displaced):
+                lost.add(item.number)
+
+        await each(look, run)
+        return lost
+
+    async def _in_small_volumes(self, run: Sequence[Item], made: set[int]) -> set[int]:
+        """Changes that replace a file by one whose bytes may be refused, because there is a quota:
+        those must be there before."""
+        written = {item.request.inode for item in run if isinstance(item.request, Publish)}
+        risky = [
+            (item.number, item.request.new_parent)
+            for item in run
+            if isinstance(item.request, Rename)
+            and item.change.target in written
+            and item.change.displaced
+        ]
+        homes = {self._numbers.there(self._known_near(inode, made)) for _, inode in risky}
+        limited = await self._there.limited(homes)
+        return {
+            number
+            for number, inode in risky
+            if self._numbers.there(self._known_near(inode, made)) in limited
+        }
+
+    def _known_near(self, inode: int, made: set[int]) -> int:
+        """An inode in the same volume that the servers know."""
+        while inode in made or self._numbers.is_only_here(inode):
+            inode, _ = self._tree.place(inode) or (self._tree.top, b"")
+        return inode
+
+    # --- bytes
+
+    async def _upload(self, run: Sequence[Item], staged: dict[int, File]) -> None:
+        """Write the bytes of large files, each to a file without a name."""
+        made = {item.change.made for item in run} - {0}
+
+        async def upload(item: Item) -> None:
+            container = item.container
+            assert container is not None
+            beside = self._numbers.there(self._known_near(container.inode, made))
+            try:
+                async with container.still:
+                    source, _ = await self._transfers.stage(container, beside, sync=True)
+            except TideError as error:
+                if error.code in UNREACHABLE:
+                    raise
+                self._alone.add(item.number)  # it says why
+            else:
+                staged[item.number] = source
+
+        await each(upload, [item for item in run if _is_large(item)], UPLOADS_AT_ONCE)
+
+    # --- the batch
+
+    async def _send(self, run: Sequence[Item], staged: Mapping[int, File]) -> None:
+        made = sum(bool(item.change.made) for item in run)
+        begun = await self._begin(made)
+        numbers: dict[int, int] = {}
+        for item in run:
+            if item.change.made:
+                numbers[item.change.made] = self._next_inode
+                self._next_inode += 1
+        changes, payload = await self._packed(run, staged, numbers)
+        sending = Sending(
+            begun.log, self._batch, [item.number for item in run], list(numbers.items())
+        )
+        endangered = {self._numbers.there(inode): inode for inode in _endangered_by(run)}
+        touched = {self._numbers.there(inode) for inode in _touched_by(run)}
+        request = Reintegrate(begun.log, self._batch, changes)
+        try:
+            async with self._claims.on(touched):
+                if not await self._is_as_seen(endangered):
+                    return
+                self._log.send(sending)
+                await self._journal.sync()
+                reply = await self._claims.send(request, payload)
+        except TideError as error:
+            if self._log.sending is None or error.code is Code.LAYOUT_CHANGED:  # it was not sent
+                self._log.sent()
+                return
+            log.debug("the outcome of a batch is not known: %s", error)
+            if not await self.recover() and error.code is not Code.SESSION_EXPIRED:
+                self._alone.update(sending.changes)  # they say why, each for itself
+        else:
+            await self._carried_out(sending, reply)
+
+    async def _is_as_seen(self, inodes: Mapping[int, int]) -> bool:
+        """Whether nobody has changed these since they were compared. The servers do not check all
+        of that. ``inodes``: this machine's numbers, by those of the servers."""
+        now = await self._there.attributes(inodes) if inodes else {}
+        return all(
+            inode in now and now[inode].change == self._seen.get(inode) for inode in inodes.values()
+        )
+
+    async def _packed(
+        self, run: Sequence[Item], staged: Mapping[int, File], numbers: Mapping[int, int]
+    ) -> tuple[list[Made], list[Buffer]]:
+        """The changes as they are sent, with the bytes of small files."""
+
+        def there(inode: int) -> int:
+            return numbers.get(inode) or self._numbers.there(inode)
+
+        changes: list[Made] = []
+        payload: list[Buffer] = []
+        touched: set[int] = set(numbers)
+        for item in run:
+            request, base, content = item.request, 0, b""
+            if isinstance(request, Publish):
+                request, content = await self._with_bytes(item, request, staged, numbers)
+                payload.append(content)
+            elif isinstance(request, SetAttributes) and request.inode not in touched:
+                base = self._base_of(request.inode).change
+            changes.append(
+                to_send(item.change, request, there, base=base, payload_bytes=len(content))
+            )
+            touched |= inodes_of(item.change, request)
+        return changes, payload
+
+    async def _with_bytes(
+        self, item: Item, request: Publish, staged: Mapping[int, File], made: Mapping[int, int]
+    ) -> tuple[Publish, bytes]:
+        container = item.container
+        assert container is not None
+        base = 0 if request.inode in made else self._base_of(request.inode).data_version
+        request = replace(request, size=container.size, base=base)
+        if item.number in staged:
+            return replace(request, source=staged[item.number].inode), b""
+        async with container.still:
+            return request, bytes(await exactly(container, 0, container.data.end))
+
+    def _base_of(self, inode: int) -> Attributes:
+        base = self._log.base(inode)
+        assert base is not None, "see _is_same"
+        return base.attributes
+
+    async def _begin(self, inodes: int) -> LogBegun:
+        """The modification log of this session, with numbers for so many new inodes."""
+        begun = self._begun
+        if begun is None or self._next_inode + inodes > begun.first + begun.count:
+            self._begun = None  # the request may end the log although its reply is lost
+            self._begun = begun = await self._meta.call(BeginLog(0 if begun is None else begun.log))
+            self._next_inode, self._batch = begun.first, 1
+        return begun
+
+    # --- the outcome
+
+    async def recover(self) -> bool:
+        """Find out what became of a batch whose reply was lost, if there is one; whether all or a
+        part of it was carried out."""
+        sending = self._log.sending
+        if sending is None:
+            return False
+        try:
+            reply = await self._reply_again(sending)
+        except TideError as error:
+            if error.code is not Code.INVALID:
+                raise
+            return await self._found(sending)
+        if self._begun is not None and self._begun.log == sending.log:
+            self._batch = sending.batch + 1
+        if reply.refused or reply.versions:
+            await self._carried_out(sending, reply)
+            return True
+        self._log.sent()
+        self._journal.commit()
+        return False
+
+    async def _reply_again(self, sending: Sending) -> Reintegrated:
+        """The reply to a batch; an empty one if it was not carried out. Then it never will be,
+        because its number is used up. INVALID: the servers have forgotten the log."""
+        while True:
+            try:
+                return await self._meta.call(Reintegrate(sending.log, sending.batch, []))
+            except TideError as error:
+                if error.code is not Code.SESSION_EXPIRED:
+                    raise
+
+    async def _found(self, sending: Sending) -> bool:
+        """The servers have forgotten the log. The inodes that a batch has created prove that it was
+        carried out. Of the other changes nobody knows: see `unclear.py`."""
+        here = {there: inode for inode, there in sending.made}
+        found = await self._there.attributes(here)
+        settled: dict[int, Base | None] = {}
+        for number in filter(None, sending.changes):
+            change = self._log.change(number)
+            if change.made in found:
+                there = found[change.made]
+                self._numbers.add(change.made, there.inode)
+                self._log.rebase(replace(there, inode=change.made))
+                settled |= self._log.done(number, change)
+                self._done += 1
+            else:
+                self._log.put(number, replace(change, is_unclear=True))
+        self._finish(settled)
+        return bool(found)
+
+    async def _carried_out(self, sending: Sending, reply: Reintegrated) -> None:
+        """The servers have executed a batch. All that follows from it is noted at once."""
+        created = {there: inode for inode, there in sending.made}
+        here = {
+            inode: created.get(inode) or self._numbers.here(inode) for inode, *_ in reply.versions
+        }
+        now = await self._there.attributes(here)
+        refused = {one.at: one for one in reply.refused}
+        sent = [(at, number) for at, number in enumerate(sending.changes) if number]
+        for at, number in sent:
+            change = self._log.change(number)
+            if change.made and at not in refused:
+                self._numbers.add(change.made, dict(sending.made)[change.made])
+        done = [self._log.change(number) for at, number in sent if at not in refused]
+        own = own_versions(done)
+        for there, version, data_version in reply.versions:
+            inode = here[there]
+            known = self._tree.inode(inode)
+            attributes = now.get(inode) or (known and known.attributes())
+            if attributes and self._log.touches(inode):
+                # A later change by others must not look like a mark: see ``was_only_marked``.
+                ctime_ns = attributes.ctime_ns - (attributes.change != version)
+                attributes = replace(
+                    attributes,
+                    inode=inode,
+                    ctime_ns=ctime_ns,
+                    change=version,
+                    data_version=data_version,
+                )
+                self._log.rebase(self._without_others(attributes, own[inode]))
+        settled: dict[int, Base | None] = {}
+        for at, number in sent:
+            if at not in refused:
+                settled |= self._log.done(number, self._log.change(number))
+                self._done += 1
+                continue
+            log.info("change %d is refused in a batch: %s", number, refused[at].detail)
+            if refused[at].code not in MISSED or number in self._refused:
+                self._alone.add(number)
+            self._refused.add(number)
+        self._batch = sending.batch + 1
+        self._finish(settled)
+
+    def _without_others(self, now: Attributes, own: int) -> Attributes:
+        """What is known of an inode after a batch, in which it got ``own`` new data versions. If
+        others have changed its bytes or names as well, it keeps the old version: by that they are
+        found later."""
+        base = self._log.base(now.inode)
+        if base is None or now.data_version == base.attributes.data_version + own:
+            return now
+        if now.kind is Kind.DIRECTORY:
+            self._tree.not_complete(now.inode)
+            # The next answer of the servers counts as news then.
+            return replace(now, change=now.change - 1, data_version=base.attributes.data_version)
+        return with_old_bytes(now, base.attributes)
+
+    def _finish(self, settled: Mapping[int, Base | None]) -> None:
+        self._log.sent()
+        self._settle(settled)
+        self._journal.commit()
+
+
+def based_on(item: Item) -> set[int]:
+    """The inodes that must be as they were here when they were changed. Of directories only the
+    permissions matter."""
+    request, change = item.request, item.change
+    if isinstance(request, Publish | SetAttributes):
+        return {request.inode}
+    return ({change.target, change.displaced} | set(directories_of(request))) - {0}
+
+
+def _name_used(request: Change[Any]) -> tuple[int, bytes]:
+    """The name that an inode gets by a change."""
+    if isinstance(request, Rename):
+        return request.new_parent, request.new_name
+    return getattr(request, "parent", 0), getattr(request, "name", b"")
+
+
+def needed_names(run: Sequence[Item]) -> set[int]:
+    """The changes in a run that give a name on which later ones rely.
+
+    A refused change does not stop those behind it. If others have taken the name, one that replaces
+    what has it would replace theirs, because the servers do not compare that. And a file that has
+    got another name would lose its only one.
+    """
+    givers: dict[tuple[int, bytes], int] = {}
+    links: dict[int, list[int]] = {}
+    needed: set[int] = set()
+    for item in run:
+        request, change = item.request, item.change
+        if isinstance(request, Unlink):
+            needed.update(links.get(change.target, ()))
+        if isinstance(request, Rename) and change.displaced:
+            needed.update(links.get(change.displaced, ()))
+            giver = givers.get(_name_used(request))
+            needed.update(() if giver is None else (giver,))
+        if isinstance(request, Link):
+            links.setdefault(request.inode, []).append(item.number)
+        if isinstance(request, (*MAKING, Link, Rename)):
+            givers[_name_used(request)] = item.number
+    return needed
+
+
+def last_names(
+    run: Sequence[Item], links: Mapping[int, int], is_here: Callable[[int], bool]
+) -> set[int]:
+    """The changes in a run by which the servers would lose a file that this machine still has under
+    another name: others have removed that one. ``links``: how many names the servers have of an
+    inode."""
+    left = dict(links)
+    last: set[int] = set()
+    for item in run:
+        request, change = item.request, item.change
+        if isinstance(request, Create | MakeSymlink):
+            left[change.made] = 1
+        elif isinstance(request, Link):
+            left[request.inode] = left.get(request.inode, 0) + 1
+        lost = change.target if isinstance(request, Unlink) else change.displaced
+        if lost not in left or (isinstance(request, Rename) and _is_exchange(request)):
+            continue
+        left[lost] -= 1
+        if left[lost] < 1 and is_here(lost):
+            last.add(item.number)
+    return last
+
+
+def own_versions(changes: Iterable[LoggedChange]) -> Counter[int]:
+    """How many data versions each inode gets by changes: one for new bytes, and one for each name
+    in a directory."""
+    own: Counter[int] = Counter()
+    for change in changes:
+        request = request_of(change)
+        if isinstance(request, Publish):
+            own[request.inode] += 1
+        elif isinstance(request, Rename):
+            own.update((request.parent, request.new_parent))
+        elif not isinstance(request, SetAttributes):
+            own.update(directories_of(request))
+    return own
+
+
+def _is_exchange(request: Rename) -> bool:
+    return bool(request.flags & RenameFlags.EXCHANGE)
+
+
+def _places(request: Change[Any]) -> tuple[tuple[int, bytes] | None, tuple[int, bytes] | None]:
+    """The name that a change frees, and the one that it uses."""
+    freed = place_freed_by(request)
+    match request:
+        case Rename() if freed:
+            return freed, (request.new_parent, request.new_name)
+        case Create() | MakeDirectory() | MakeSymlink() | Link():
+            return None, (request.parent, request.name)
+    return freed, None
+
+
+def _touched_by(run: Sequence[Item]) -> set[int]:
+    """The inodes that a run changes, and that were there before."""
+    made = {item.change.made for item in run}
+    return {one for item in run for one in inodes_of(item.change, item.request)} - made
+
+
+def _endangered_by(run: Sequence[Item]) -> set[int]:
+    """The inodes that lose a name in a run, or get other bytes, and were there before. If others
+    write one of them meanwhile, that would be lost; or if they remove it, what is written. And the
+    directories of names that are needed."""
+    made = {item.change.made for item in run}
+    lost = {item.change.target for item in run if isinstance(item.request, Unlink)}
+    written = {item.request.inode for item in run if isinstance(item.request, Publish)}
+    needed = needed_names(run)
+    directories = {_name_used(item.request)[0] for item in run if item.number in needed}
+    return (lost | written | directories | {item.change.displaced for item in run}) - made - {0}
+
+
+def _is_large(item: Item) -> bool:
+    return item.container is not None and item.container.data.end > INLINE_MAX_BYTES
+
+
+def _inline_bytes(item: Item) -> int:
+    if item.container is None or _is_large(item):
+        return 0
+    return item.container.data.end
+
+
+def to_send(
+    change: LoggedChange,
+    request: Change[Any],
+    there: Callable[[int], int],
+    *,
+    base: int = 0,
+    payload_bytes: int = 0,
+) -> Made:
+    """A change as the servers carry it out in a batch. ``there``: the servers' number of an inode,
+    or the one that it will have."""
+    numbers = {name: getattr(request, name, 0) for name in INODE_FIELDS}
+    request = replace(request, **{name: there(old) for name, old in numbers.items() if old})
+    inode = 0
+    if isinstance(request, MAKING):
+        inode = there(change.made)
+    elif isinstance(request, Unlink | RemoveDirectory | Rename):
+        inode = there(change.target)
+    if isinstance(request, Create):
+        request = replace(request, open=False, exclusive=True)
+    elif isinstance(request, Rename) and not change.displaced:
+        request = replace(request, flags=request.flags | RenameFlags.NOREPLACE)
+    fields = list(as_sent(request))
+    return Made(request.METHOD, fields, change.time_ns, payload_bytes, inode, base)

@@ -1,0 +1,595 @@
+"""Carries out one logged change on the servers, whatever others have done meanwhile.
+
+A change is based on what the servers had when this machine was cut off. If they have the same now,
+it is carried out as it was made. Otherwise these rules apply, by the versions of inodes, never by
+clocks:
+
+- What is already as the change would make it needs no change. So a change whose reply was lost does
+  no harm when it is carried out again.
+- Directories merge: two that were made under one name are one.
+- A removal gives way to any other change.
+- Else both versions stay: the servers' where it is, and this machine's beside it under a telling
+  name. The list of conflicts (`client/coda/disconnected/conflicts.py`) has an entry.
+
+`docs/semantics.md` has the table. This file has the rules for names, `files.py` those for bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import trio
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.ids import ROOT
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    Publish,
+    ReadLink,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+    Unlink,
+)
+from ...servers.interface import MetaServers
+from ..disconnected.conflicts import Kind as Why
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..disconnected.logged import request_of
+from ..disconnected.records import LoggedChange
+from .attributes import merged
+from .claims import Claims
+from .files import CHANGED_TOO, REMOVED, TAKEN, Files
+from .places import Places, is_directory
+from .remote import UNREACHABLE, Remote
+from .upload import Uploads
+
+ATTEMPTS_MAX = 12
+"""A change that others thwart so often in a row is put on the list."""
+PAUSE_MS = 5
+"""Before the second attempt; each further pause is twice as long."""
+
+ROOM_PATIENCE_S = 30
+"""So long changes wait for room on the servers. There may be more soon: deleted files give theirs
+back late, and a chunkserver may be about to return."""
+
+_OUTDATED = frozenset(
+    {
+        *(Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.LAYOUT_CHANGED),
+        *(Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY),
+    }
+)
+"""Others have changed what was just looked at: look again."""
+ANOTHER_NAME = "removed its other names"
+_SAID = {
+    Create: "it could not be created",
+    MakeDirectory: "the directory could not be created",
+    MakeSymlink: "the link could not be created",
+    Link: "another name could not be made for it",
+    Unlink: "it could not be removed",
+    RemoveDirectory: "the directory could not be removed",
+    Rename: "it could not be moved",
+    SetAttributes: "its attributes could not be changed",
+    SetXattr: "its extended attributes could not be changed",
+    RemoveXattr: "its extended attributes could not be changed",
+    Publish: "what was written could not be stored",
+}
+
+
+class Merger:
+    """Carries out changes in their order."""
+
+    def __init__(
+        self,
+        meta: MetaServers,
+        claims: Claims,
+        uploads: Uploads,
+        local: Local,
+        numbers: Numbers,
+        host: str,
+        forget: Callable[[list[int]], None],
+    ) -> None:
+        """``meta``: the servers themselves, who know their own numbers only. ``forget``: see
+        ``Files``."""
+        self._meta = meta
+        self._uploads = uploads
+        self._tree = tree = local.tree
+        self._log = log = local.log
+        self._numbers = numbers
+        self._claims = claims
+        self._remote = Remote(meta, numbers)
+        self._places = Places(
+            meta, self._remote, tree, log, numbers, local.conflicts, host, local.journal.commit
+        )
+        self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
+        self._waits_for_room = ROOM_PATIENCE_S
+        self._left: set[int] = set()
+        """Files that stay with others, though they were moved here."""
+        self._rules: dict[type[Change[Any]], Callable[[Any, LoggedChange], Awaitable[None]]] = {
+            Create: self._create,
+            MakeDirectory: self._make_directory,
+            MakeSymlink: self._make_symlink,
+            Link: self._link,
+            Unlink: self._unlink,
+            RemoveDirectory: self._remove_directory,
+            Rename: self._rename,
+            SetAttributes: self._set_attributes,
+            SetXattr: self._set_xattr,
+            RemoveXattr: self._set_xattr,
+            Publish: self._files.publish,
+        }
+
+    async def carry_out(self, change: LoggedChange) -> bool:
+        """Carry out a change, or put it on the list of conflicts; False: the servers have refused
+        it. TideError: it must be tried again."""
+        request = request_of(change)
+        self._places.now_ns = change.time_ns
+        attempt = 0
+        while True:
+            try:
+                await self._rules[type(request)](request, change)
+            except TideError as error:
+                if error.code in UNREACHABLE:
+                    raise
+                if error.code is Code.NO_SPACE and self._waits_for_room:
+                    self._waits_for_room -= 1
+                    await trio.sleep(1)
+                    continue
+                attempt += 1
+                if error.code not in _OUTDATED or attempt == ATTEMPTS_MAX:
+                    await self._refused(request, change, error)
+                    return False
+                await trio.sleep(PAUSE_MS / 1000 * 2**attempt)
+            else:
+                self._uploads.done()
+                return True
+
+    async def _refused(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
+        """Put a change on the list, with the bytes that it has."""
+        if isinstance(request, Create | MakeDirectory | MakeSymlink | Link):
+            path = self._places.path(request.parent, request.name)
+            self._places.refused(change.made, (request.parent, request.name))
+        else:
+            path = self._places.path_of(change.target or getattr(request, "inode", ROOT))
+        kept = await self._uploads.keep(request.inode) if isinstance(request, Publish) else ""
+        self._places.report(Why.REFUSED, path, f"{_SAID[type(request)]}: {error}", kept)
+
+    # --- new names
+
+    async def _create(self, request: Create, change: LoggedChange) -> None:
+        if request.kind is Kind.FILE:
+            await self._files.create(request, change)
+            return
+
+        async def is_same(there: Attributes) -> bool:
+            return (there.kind, there.device) == (request.kind, request.device)
+
+        await self._make(replace(request, exclusive=True, open=False), change, is_same)
+
+    async def _make_directory(self, request: MakeDirectory, change: LoggedChange) -> None:
+        await self._make(request, change, is_directory)
+
+    async def _make_symlink(self, request: MakeSymlink, change: LoggedChange) -> None:
+        async def is_same(there: Attributes) -> bool:
+            if there.kind is not Kind.SYMLINK:
+                return False
+            return (await self._meta.call(ReadLink(there.inode))).target == request.target
+
+        await self._make(request, change, is_same)
+
+    async def _make(
+        self,
+        request: Any,
+        change: LoggedChange,
+        is_same: Callable[[Attributes], Awaitable[bool]],
+    ) -> None:
+        """Make an inode without bytes. ``is_same``: whether one that others have made will do."""
+        home = await self._places.home(request.parent)
+
+        async def make(name: bytes) -> Attributes:
+            reply = await self._meta.call(replace(request, parent=home, name=name))
+            self._places.learn_directory(request.parent, reply.parent)
+            attributes: Attributes = reply.attributes
+            return attributes
+
+        made = await self._places.made(request.parent, home, request.name, make, is_same)
+        self._report_taken(request.parent, request.name, made.name)
+        self._numbers.add(change.made, made.attributes.inode)
+        place = request.parent, request.name
+        self._places.learn(change.made, made.attributes, place, bytes_too=True)
+
+    def _report_taken(self, parent: int, name: bytes, free: bytes) -> None:
+        if free != name:
+            path, ours = self._places.path(parent, name), self._places.path(parent, free)
+            self._places.report(Why.NAME_NAME, path, TAKEN, ours)
+
+    async def _link(self, request: Link, change: LoggedChange) -> None:
+        inode = await self._remote.attributes(request.inode)
+        if inode is None:
+            await self._revive(request.inode, request.parent, request.name)
+            return
+        # A version that the servers have raised by themselves is known by the unchanged ctime.
+        self._places.before(request.inode, inode)
+        home = await self._places.home(request.parent)
+
+        async def make(name: bytes) -> Attributes:
+            reply = await self._meta.call(Link(inode.inode, home, name))
+            self._places.learn_directory(request.parent, reply.parent)
+            return reply.attributes
+
+        async def is_same(there: Attributes) -> bool:
+            return there.inode == inode.inode
+
+        made = await self._places.made(request.parent, home, request.name, make, is_same)
+        self._report_taken(request.parent, request.name, made.name)
+        self._places.learn(request.inode, made.attributes)
+
+    async def _revive(self, inode: int, parent: int, name: bytes) -> None:
+        """Others have removed what got another name here."""
+        known = self._tree.inode(inode)
+        if known is None or not known.links:
+            return  # it was removed here, too
+        if known.kind is Kind.FILE and self._uploads.has(inode):
+            await self._files.revive(inode, parent, name)
+        elif known.kind is Kind.DIRECTORY:
+            await self._places.make_again(inode, parent, name)
+        else:
+            detail = "others have removed it, and this machine has no copy"
+            self._places.report(Why.UPDATE_REMOVE, self._places.path(parent, name), detail)
+
+    # --- removed names
+
+    async def _unlink(self, request: Unlink, change: LoggedChange) -> None:
+        place = request.parent, request.name
+        directory = await self._remote.attributes(request.parent)
+        if directory is None:
+            return  # others have removed it with all that was in it
+        name = self._log.name_there(*place)
+        there = await self._remote.lookup(directory.inode, name)
+        if there is None or there.inode != self._numbers.there(change.target):
+            await self._note_elsewhere(request, change, there)
+            return
+        self._places.check_writable(request.parent, directory)
+        async with self._claims.on((directory.inode, there.inode)):
+            await self._check_leads(directory.inode, name, there)
+            there = await self._remote.attributes(change.target)
+            if there is not None and self._is_loss(change.target, there):
+                others = "changed it" if self._is_changed(change.target, there) else ANOTHER_NAME
+                detail = f"it was removed here, and others have {others}: it stays"
+                await self._note_stays(place, detail, change.target)
+                return
+            reply = await self._claims.send(Unlink(directory.inode, name))
+        self._places.moved(*place, "")
+        self._places.learn_directory(request.parent, reply.parent)
+        self._places.learn(change.target, reply.attributes)
+
+    def _is_loss(self, inode: int, now: Attributes) -> bool:
+        """Whether something would be lost with one more name: bytes that others have written, or
+        all of a file that has another name here, which others have removed."""
+        is_changed = now.kind is not Kind.DIRECTORY and self._is_changed(inode, now)  # see _link
+        if now.kind is Kind.DIRECTORY or now.links > 1:
+            return False
+        known = self._tree.inode(inode)
+        return is_changed or (known is not None and known.links > 0)
+
+    def _is_changed(self, inode: int, now: Attributes) -> bool:
+        return self._places.before(inode, now).data_version != now.data_version
+
+    async def _check_leads(self, directory: int, name: bytes, expected: Attributes) -> None:
+        """NO_ENTRY if a name does not lead to the same inode any more."""
+        there = await self._remote.lookup(directory, name)
+        if there is None or there.inode != expected.inode:
+            raise TideError(Code.NO_ENTRY, f"{name!r} in directory {directory}")
+
+    async def _note_elsewhere(
+        self, request: Unlink | RemoveDirectory, change: LoggedChange, there: Attributes | None
+    ) -> None:
+        """What was removed here has another place on the servers, or none."""
+        if there is not None:
+            if self._tree.find(request.parent, request.name) == self._numbers.here(there.inode):
+                return  # a later change, which the servers have already, has put it there
+            detail = "it was removed here, and others have put something else there: it stays"
+            await self._note_stays((request.parent, request.name), detail, change.target)
+            return
+        now = await self._remote.attributes(change.target)
+        if now is None or change.target in self._left:
+            await self._places.were_done(request.parent)
+            if now is None:
+                await self._places.lost_name(change.target)
+            return
+        if now.links >= self._places.before(change.target, now).links:
+            path = self._places.path(request.parent, request.name)
+            detail = "it was removed here, and others have moved it: it stays"
+            self._places.report(Why.REMOVE_UPDATE, path, detail)
+
+    async def _note_stays(self, place: tuple[int, bytes], detail: str, removed: int) -> None:
+        """What has a name stays there, though it was ``removed`` here. If a later change gives the
+        name to another file, that one is in conflict with it: so programs save files."""
+        # The directory lacks the name here, and later changes must not rely on that.
+        self._tree.not_complete(place[0])
+        if self._is_used_later(place):
+            await self._files.contest(place, removed)
+        else:
+            self._places.report(Why.REMOVE_UPDATE, self._places.path(*place), detail)
+
+    def _is_used_later(self, place: tuple[int, bytes]) -> bool:
+        """Whether a change in the log makes this name."""
+        return any(place == _new_place(request_of(change)) for _, change in self._log.all())
+
+    async def _remove_directory(self, request: RemoveDirectory, change: LoggedChange) -> None:
+        place = request.parent, request.name
+        directory = await self._remote.attributes(request.parent)
+        if directory is None:
+            return
+        name = self._log.name_there(*place)
+        there = await self._remote.lookup(directory.inode, name)
+        if there is None or there.inode != self._numbers.there(change.target):
+            await self._note_elsewhere(request, change, there)
+            return
+        self._places.check_writable(request.parent, directory)
+        async with self._claims.on((directory.inode, there.inode)):
+            await self._check_leads(directory.inode, name, there)
+            try:
+                reply = await self._claims.send(RemoveDirectory(directory.inode, name))
+            except TideError as error:
+                if error.code is not Code.NOT_EMPTY:
+                    raise
+                detail = "it was removed here, and others have changed what is in it: it stays"
+                await self._note_stays(place, detail, change.target)
+                return
+        self._places.moved(*place, "")
+        self._places.learn_directory(request.parent, reply.parent)
+        self._places.learn(change.target, reply.attributes)
+
+    # --- moved names
+
+    async def _rename(self, request: Rename, change: LoggedChange) -> None:
+        old = request.parent, request.name
+        source = await self._remote.attributes(request.parent)
+        name = self._log.name_there(*old)
+        moved = None if source is None else await self._remote.lookup(source.inode, name)
+        if source is None or moved is None or moved.inode != self._numbers.there(change.target):
+            await self._note_not_moved(request, change)
+            return
+        if (
+            moved.kind is Kind.FILE
+            and self._is_changed(change.target, moved)
+            and self._is_used_later(old)
+        ):  # so editors save files: the old one gets another name first
+            await self._files.contest(old, change.target)
+            self._left.add(change.target)
+            return
+        self._places.check_writable(request.parent, source)
+        home = await self._places.home(request.new_parent)
+        if request.flags & RenameFlags.EXCHANGE:
+            await self._exchange(request, change, source.inode, home)
+            return
+        try:
+            await self._move(request, change, source.inode, home, moved)
+        except TideError as error:
+            if error.code is not Code.INVALID:
+                raise
+            new = self._places.path(request.new_parent, request.new_name)
+            detail = f"it was moved to {new} here, and others have moved that into it: it stays"
+            self._places.report(Why.MOVED, self._places.path(*old), detail)
+
+    async def _move(
+        self, request: Rename, change: LoggedChange, source: int, home: int, moved: Attributes
+    ) -> None:
+        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        name = self._log.name_there(*old)
+        send = partial(self._send_rename, request, change, source, home, moved)
+        displaced = await self._remote.lookup(home, self._log.name_there(*new))
+        if displaced is not None and displaced.inode == moved.inode:
+            return  # two names of one file: both stay (rename(2))
+        if displaced is not None and self._may_replace(change, displaced):
+            await send(self._log.name_there(*new), displaced)
+            return
+
+        appended: Attributes | None = None
+
+        async def is_same(there: Attributes) -> bool:
+            nonlocal appended
+            if there.kind is not Kind.FILE or moved.kind is not Kind.FILE:
+                return False
+            if moved.size and not self._uploads.has(change.target):
+                return False  # its bytes are not on this machine: they cannot be compared
+            if self._is_changed(change.target, moved):
+                return False  # others have written bytes that are nowhere else
+            if await self._uploads.is_equal(change.target, there):
+                return True
+            appended = await self._files.append(change.target, there, change.displaced)
+            return appended is not None
+
+        is_contested = displaced is not None and change.displaced
+        base = await self._files.ancestor(change.displaced) if is_contested else ""
+        made = await self._places.made(new[0], home, new[1], send, is_same)
+        if not made.is_new:  # nothing is left to be moved
+            async with self._claims.on((source, moved.inode)):
+                await self._check_leads(source, name, moved)
+                reply = await self._claims.send(Unlink(source, name))
+            self._places.learn_directory(request.parent, reply.parent)
+            self._numbers.add(change.target, made.attributes.inode)
+            self._places.learn(change.target, appended or made.attributes, new, bytes_too=True)
+        elif made.name == new[1]:
+            if change.displaced and await self._remote.attributes(change.displaced) is None:
+                path = self._places.path(*new)
+                self._places.report(Why.UPDATE_REMOVE, path, REMOVED, path)
+        else:
+            path, ours = self._places.path(*new), self._places.path(new[0], made.name)
+            if change.displaced:
+                self._places.report(Why.UPDATE_UPDATE, path, CHANGED_TOO, ours, base)
+            else:
+                self._places.report(Why.NAME_NAME, path, TAKEN, ours)
+
+    async def _send_rename(
+        self,
+        request: Rename,
+        change: LoggedChange,
+        source: int,
+        home: int,
+        moved: Attributes,
+        name: bytes,
+        displaced: Attributes | None = None,
+    ) -> Attributes:
+        """Move something to a name that is free, or in place of ``displaced``."""
+        old = request.parent, request.name
+        old_name = self._log.name_there(*old)
+        flags = request.flags & RenameFlags.WHITEOUT
+        inodes = {source, home, moved.inode}
+        if displaced is None:
+            flags |= RenameFlags.NOREPLACE
+        else:
+            inodes.add(displaced.inode)
+        async with self._claims.on(inodes):
+            await self._check_leads(source, old_name, moved)
+            if displaced is not None:
+                await self._check_leads(home, name, displaced)
+                now = await self._remote.lookup(home, name)
+                if now is None or not self._may_replace(change, now):
+                    raise TideError(Code.LAYOUT_CHANGED, f"{name!r} in directory {home}")
+            reply = await self._claims.send(Rename(source, old_name, home, name, flags))
+        self._places.moved(*old, self._places.path(request.new_parent, name))
+        own = 1 + (source == home)
+        self._places.learn_directory(request.parent, reply.parent, own)
+        if source != home:
+            self._places.learn_directory(request.new_parent, reply.new_parent)
+        place = request.new_parent, request.new_name
+        self._places.learn(change.target, reply.attributes, place)
+        if reply.displaced is not None:
+            self._places.learn(change.displaced, reply.displaced)
+        return reply.attributes
+
+    def _may_replace(self, change: LoggedChange, there: Attributes) -> bool:
+        """Whether what has the new name is what this machine has replaced, unchanged."""
+        if not change.displaced or there.inode != self._numbers.there(change.displaced):
+            return False
+        return not self._is_loss(change.displaced, there)
+
+    async def _exchange(
+        self, request: Rename, change: LoggedChange, source: int, home: int
+    ) -> None:
+        """Both names must lead to what they led to here."""
+        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        names = self._log.name_there(*old), self._log.name_there(*new)
+        other = self._numbers.there(change.displaced)
+        there = await self._remote.lookup(home, names[1])
+        if there is None or there.inode != other:
+            await self._note_not_moved(request, change)
+            return
+        async with self._claims.on({source, home, self._numbers.there(change.target), other}):
+            await self._check_leads(home, names[1], there)
+            moved = await self._remote.lookup(source, names[0])
+            if moved is None or moved.inode != self._numbers.there(change.target):
+                raise TideError(Code.NO_ENTRY, f"{names[0]!r} in directory {source}")
+            reply = await self._claims.send(
+                Rename(source, names[0], home, names[1], RenameFlags.EXCHANGE)
+            )
+        self._places.learn(change.target, reply.attributes, new)
+        if reply.displaced is not None:
+            self._places.learn(change.displaced, reply.displaced, old)
+
+    async def _note_not_moved(self, request: Rename, change: LoggedChange) -> None:
+        """What was moved here does not have its old name on the servers."""
+        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        now = await self._remote.attributes(change.target)
+        if now is None:
+            if self._is_used_later(old):
+                await self._files.contest(old, change.target)
+                self._left.add(change.target)
+            else:
+                await self._revive(change.target, *new)
+            return
+        home = await self._remote.attributes(request.new_parent)
+        if home is not None:
+            there = await self._remote.lookup(home.inode, self._log.name_there(*new))
+            if there is not None and there.inode == now.inode:
+                self._places.learn(change.target, now, new)
+                if request.parent == request.new_parent:
+                    await self._places.were_done(request.parent, 2)
+                else:
+                    await self._places.were_done(request.parent)
+                    await self._places.were_done(request.new_parent)
+                if change.displaced:
+                    await self._places.lost_name(change.displaced)
+                return  # it is where it should be
+        detail = f"it was moved to {self._places.path(*new)} here, and others have moved it, too"
+        self._places.report(Why.MOVED, self._places.path(*old), detail)
+
+    # --- attributes
+
+    async def _set_attributes(self, request: SetAttributes, change: LoggedChange) -> None:
+        now = await self._remote.attributes(request.inode)
+        if now is None:
+            self._note_no_attributes(request.inode)
+            return
+        async with self._claims.on((now.inode,)):
+            now = await self._remote.attributes(request.inode)
+            if now is None:
+                raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")
+            before = self._places.before(request.inode, now)
+            wanted, conflicts = merged(request, before, now, change.time_ns)
+            if wanted is not None:
+                reply = await self._claims.send(replace(wanted, inode=now.inode))
+                now = reply.attributes
+        self._places.learn(request.inode, now)
+        if conflicts:
+            path = self._places.path_of(request.inode)
+            self._places.report(Why.UPDATE_UPDATE, path, "; ".join(conflicts) + ": theirs stay")
+
+    def _note_no_attributes(self, inode: int) -> None:
+        """Others have removed what got other attributes here."""
+        known = self._tree.inode(inode)
+        if known is None or not known.links or inode in self._left:
+            return
+        detail = "only its attributes were changed here, and others have removed it"
+        self._places.report(Why.UPDATE_REMOVE, self._places.path_of(inode), detail)
+
+    async def _set_xattr(self, request: SetXattr | RemoveXattr, change: LoggedChange) -> None:
+        now = await self._remote.attributes(request.inode)
+        if now is None:
+            self._note_no_attributes(request.inode)
+            return
+        self._places.before(request.inode, now)  # see _link
+        base = self._log.base(request.inode)
+        known = {} if base is None else dict(base.xattrs)
+        ours = request.value if isinstance(request, SetXattr) else None
+        async with self._claims.on((now.inode,)):
+            theirs = await self._remote.xattr(now.inode, request.name)
+            if theirs != ours:
+                is_same = base is None or base.attributes.change == now.change
+                if not is_same and theirs != known.get(request.name):
+                    detail = f"others have changed the attribute {request.name.decode()} as well"
+                    path = self._places.path_of(request.inode)
+                    self._places.report(Why.UPDATE_UPDATE, path, f"{detail}: theirs stays")
+                    return
+                there: Change[Any] = replace(request, inode=now.inode)
+                if isinstance(there, SetXattr):
+                    there = replace(there, flags=0)
+                reply = await self._claims.send(there)
+                now = reply.attributes
+        if ours is None:
+            known.pop(request.name, None)
+        else:
+            known[request.name] = ours
+        self._places.learn(request.inode, now, xattrs=known)
+
+
+def _new_place(request: Change[Any]) -> tuple[int, bytes] | None:
+    """The name that a change makes."""
+    if isinstance(request, Rename):
+        return request.new_parent, request.new_name
+    if isinstance(request, Create | MakeDirectory | MakeSymlink | Link):
+        return request.parent, request.name
+    return None

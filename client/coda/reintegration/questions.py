@@ -1,0 +1,83 @@
+"""Asks the metaservers about many inodes and names with few requests."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import trio
+
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.limits import CONFIRMED_MAX
+from ....fs.messages.meta import GetAttributes, GetSpace, Lookup
+from ....fs.messages.promises import Confirm
+from ...servers.interface import MetaServers
+
+MISSED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
+"""The errors for inodes and names that do not exist."""
+
+
+class Questions:
+    """Those of one client."""
+
+    def __init__(self, meta: MetaServers) -> None:
+        self._meta = meta
+        self._limited: dict[int, bool] = {}
+
+    async def attributes(self, here: Mapping[int, int]) -> dict[int, Attributes]:
+        """The attributes of inodes that exist. ``here``: this machine's numbers of them, which are
+        the keys of the result."""
+        found: dict[int, Attributes] = {}
+        wanted = sorted(here)
+        for start in range(0, len(wanted), CONFIRMED_MAX):
+            reply = await self._meta.call(Confirm(wanted[start : start + CONFIRMED_MAX]))
+            found.update((one.inode, one) for one in reply.attributes)
+
+        async def ask(inode: int) -> None:
+            """It is deleted, or another client has it exclusively."""
+            try:
+                found[inode] = (await self._meta.call(GetAttributes(inode))).attributes
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE:
+                    raise
+
+        await each(ask, [inode for inode in wanted if inode not in found])
+        return {here[inode]: attributes for inode, attributes in found.items()}
+
+    async def lookup(self, directory: int, name: bytes) -> int:
+        """The inode of a name; 0: there is none."""
+        try:
+            return (await self._meta.call(Lookup(directory, name))).attributes.inode
+        except TideError as error:
+            if error.code not in MISSED:
+                raise
+            return 0
+
+    async def limited(self, directories: Iterable[int]) -> set[int]:
+        """Those of these directories that are in a volume with a quota."""
+        wanted = set(directories)
+
+        async def ask(inode: int) -> None:
+            self._limited[inode] = (await self._meta.call(GetSpace(inode))).by_quota
+
+        await each(ask, [inode for inode in wanted if inode not in self._limited])
+        return {inode for inode in wanted if self._limited[inode]}
+
+
+async def each(function: Callable[[Any], Any], values: Sequence[Any], at_once: int = 64) -> None:
+    """Call an async function for each value, several at a time. The first error ends all."""
+    left = iter(values)
+    failures: list[TideError] = []
+
+    async def work(others: trio.CancelScope) -> None:
+        try:
+            for value in left:
+                await function(value)
+        except TideError as error:
+            failures.append(error)
+            others.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(at_once, len(values))):
+            nursery.start_soon(work, nursery.cancel_scope)
+    if failures:
+        raise failures[0]

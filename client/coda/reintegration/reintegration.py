@@ -1,0 +1,272 @@
+"""Sends the log of changes when the servers can be reached again.
+
+Changes leave the log from its front, when the servers have them: many at once where nobody else has
+changed anything (`batch.py`), the others one by one (`merge.py`). So an interruption at any point
+costs nothing. When an inode has no other change in the log, this machine takes over the servers'
+version of it, and keeps its bytes under that version.
+
+While the connection is weak, changes are sent that have reached a certain age. Most files are
+changed again soon, or deleted, and then less has to be sent.
+
+This is a client of its own, with a session of its own (``OpenCourier``). The mount meanwhile goes
+on working with what this machine has.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+import trio
+from msgspec.structs import replace
+
+from ....fs.errors import Code, TideError, first_error
+from ....fs.limits import WRITE_BACK_MS
+from ....fs.messages.meta import (
+    Change,
+    CloseSession,
+    Publish,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+)
+from ...vfs.core import Core
+from ...vfs.metadata import Metadata
+from ...wholefile.store import Containers
+from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
+from ..disconnected.local import Local
+from ..disconnected.logged import inodes_of, request_of
+from ..disconnected.records import Base, LoggedChange
+from ..disconnected.servers import DisconnectableServers
+from .attributes import with_old_bytes
+from .batch import Batches
+from .claims import Claims
+from .merge import Merger
+from .plan import Planned, Planner
+from .questions import Questions
+from .unclear import was_carried_out
+from .upload import Uploads
+
+log = logging.getLogger(__name__)
+
+OpenCourier = Callable[[], AbstractAsyncContextManager[Core]]
+"""Opens a client that speaks with the servers only."""
+
+PLAN_PATIENCE_MS = 10_000
+
+
+class Reintegration:
+    """That of one mount."""
+
+    def __init__(
+        self,
+        local: Local,
+        servers: DisconnectableServers,
+        containers: Containers,
+        metadata: Metadata,
+        host: str,
+        open_courier: OpenCourier,
+    ) -> None:
+        """``metadata``: of the mount, which must learn when versions change."""
+        self._local = local
+        self._servers = servers
+        self._containers = containers
+        self._metadata = metadata
+        self._host = host
+        self._open_courier = open_courier
+        self._sent = 0
+        self._has_warned = False
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """The changes that were sent since this began, and those that are left."""
+        return self._sent, len(self._local.log)
+
+    async def plan(self, after: int, count: int) -> list[Planned]:
+        """What would happen to the changes behind the first ``after`` ones if they were sent now.
+        DISCONNECTED: no server answers, who would know of conflicts."""
+        with trio.move_on_after(PLAN_PATIENCE_MS / 1000):
+            async with self._open_courier() as core:
+                planner = Planner(self._local, self._servers.numbers, Questions(core.meta))
+                return await planner.plan(self._local.log.behind(after, count))
+        raise TideError(Code.DISCONNECTED, "a plan needs the servers: they know what others did")
+
+    async def run(self) -> None:
+        """Send changes whenever that is possible, for ever."""
+        while True:
+            self._warn()
+            if not self._may_send():
+                with trio.move_on_after(WRITE_BACK_MS / 1000):
+                    await self._servers.changed.wait()
+                continue
+            try:
+                await self._servers.settled()  # changes whose answers were lost come first
+                async with self._open_courier() as core:
+                    claims = Claims(core.meta)
+                    await self._end_earlier(core, claims)
+                    while self._may_send():
+                        await self._send_all(core, claims)
+                        if self._servers.state is State.REINTEGRATING:
+                            await self._servers.agree_on_locks()
+                        self._servers.decide()
+                self._local.log.sends_in(0)
+            except Exception as error:  # a bug, too, must not end the mount
+                self._say_why(first_error(error))
+                await trio.sleep(WRITE_BACK_MS / 1000)
+                self._servers.decide()
+
+    async def _end_earlier(self, core: Core, claims: Claims) -> None:
+        """If this process has died while it was sending, the servers may still carry out its last
+        request, which waits for other clients. They do not when its session has ended. The outcome
+        of a batch can be asked for as long as that session lives."""
+        earlier = self._local.log.sender
+        if earlier not in (0, core.meta.session, self._servers.session_there):
+            await self._batches(core, claims).recover()
+            await core.meta.call(CloseSession(earlier))
+        await self._sends_in(core.meta.session)
+
+    def _batches(self, core: Core, claims: Claims) -> Batches:
+        numbers = self._servers.numbers
+        return Batches(core, claims, self._containers, self._local, numbers, self._settle)
+
+    async def _sends_in(self, session: int) -> None:
+        """Remember the session before something is sent in it."""
+        if session != self._local.log.sender:
+            self._local.log.sends_in(session)
+            await self._local.journal.sync()
+
+    def _say_why(self, error: BaseException) -> None:
+        """Changes could not be sent. They stay in the log."""
+        text, count = "%d changes cannot be sent yet: %s", len(self._local.log)
+        if isinstance(error, TideError):
+            log.warning(text, count, error)
+        else:
+            log.error(text, count, "this is a bug in TideFS", exc_info=error)
+
+    def _warn(self) -> None:
+        """Say it once when the log is nearly full."""
+        warning = self._local.log.fill.warning
+        if warning and not self._has_warned:
+            log.warning("%s", warning)
+        self._has_warned = bool(warning)
+
+    def _may_send(self) -> bool:
+        """Whether the first change can be sent now."""
+        state = self._servers.state
+        if state not in (State.REINTEGRATING, State.WEAK):
+            return False
+        first = next(self._local.log.all(), None)
+        return state is State.REINTEGRATING if first is None else self._is_due(first[1])
+
+    def _is_due(self, change: LoggedChange) -> bool:
+        """Whether a change is old enough. A clock that was set back makes it so."""
+        if self._servers.state is not State.WEAK:
+            return True
+        age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
+        return not 0 <= age_ns < AGEING_MS * NS_PER_MS
+
+    async def _send_all(self, core: Core, claims: Claims) -> None:
+        """Send all changes that are due."""
+        local, numbers = self._local, self._servers.numbers
+        batches = self._batches(core, claims)
+        uploads = Uploads(core, self._containers, local.log)
+        merger = Merger(
+            core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
+        )
+        self._sent = 0
+        log.info("%d changes are sent", len(local.log))
+        while self._may_send() and local.log:
+            await self._sends_in(core.meta.session)
+            sent = await batches.send(self._is_due)
+            self._sent += sent
+            if not sent:
+                await self._send_first(core, merger)
+        # The servers forget the outcome of a batch with the session that has sent it.
+        await local.journal.sync()
+        if self._containers.ancestors is not None:
+            self._containers.ancestors.tidy(local.conflicts.bases())
+
+    async def _send_first(self, core: Core, merger: Merger) -> None:
+        """Send one change by the rules for conflicts."""
+        changes = self._local.log
+        number, change = next(changes.all())
+        changes.hand_out([number])
+        request, is_done = request_of(change), True
+        try:
+            if not change.is_unclear or not await was_carried_out(
+                core.meta, changes, self._servers.numbers, change
+            ):
+                if isinstance(request, Publish):
+                    await self._hide(core, request.inode, number)
+                is_done = await merger.carry_out(change)
+        finally:
+            changes.sent()
+        # Its bytes may be merged with those of others, long before all changes of it are sent.
+        self._metadata.forget(list(inodes_of(change, request)))
+        settled = changes.done(number, change)
+        if isinstance(request, Publish) and not is_done:
+            settled |= self._spare_replaced(request.inode)
+        self._settle(settled)
+        self._local.journal.commit()
+        self._sent += 1
+
+    def _spare_replaced(self, inode: int) -> dict[int, Base | None]:
+        """The bytes of a file were refused, so it must not replace others."""
+        changes = self._local.log
+        settled: dict[int, Base | None] = {}
+        for at in sorted(changes.trails.of(inode).own):
+            change = changes.change(at)
+            request = request_of(change)
+            is_rename = isinstance(request, Rename) and not request.flags & RenameFlags.EXCHANGE
+            if change.displaced and is_rename:
+                settled |= changes.spare(at)
+        return settled
+
+    async def _hide(self, core: Core, inode: int, number: int) -> None:
+        """The newest bytes of a file are about to be sent, and its newest permissions come later in
+        the log. Until then nobody may have more than both the old and the new ones."""
+        changes, known = self._local.log, self._local.tree.inode(inode)
+        own = [request_of(changes.change(at)) for at in changes.trails.of(inode).own if at > number]
+        modes = [one for one in own if isinstance(one, SetAttributes) and one.mode is not None]
+        others = [one for one in own if _lets_in_others(one)]
+        if known is None or not (modes or others):
+            return
+        there = self._servers.numbers.there(inode)
+        base = changes.base(inode)
+        now = (await Questions(core.meta).attributes({there: inode})).get(inode)
+        if base is None or now is None or now.data_version != base.attributes.data_version:
+            return  # this machine's version will be a file of its own
+        mode = 0 if others else now.mode & known.mode
+        if mode == now.mode:
+            return
+        if others:  # the mode is set again when all of them are there
+            changes.add(SetAttributes(inode, mode=known.mode), self._servers.clock.wall_ns())
+        # If the answer is lost, this is not taken for a change that others have made.
+        changes.rebase(replace(base.attributes, mode=mode))
+        await self._local.journal.sync()
+        hidden = (await core.meta.call(SetAttributes(there, mode=mode))).attributes
+        changes.rebase(replace(with_old_bytes(hidden, base.attributes), inode=inode))
+
+    def _settle(self, inodes: Mapping[int, Base | None]) -> None:
+        """The servers have all changes of these inodes."""
+        known = {inode: base.attributes for inode, base in inodes.items() if base is not None}
+        for inode, attributes in known.items():
+            self._local.tree.adopt(replace(attributes, inode=inode))
+            container = self._containers.newest(inode)
+            if container is not None and not container.changed:
+                self._containers.settle(container, attributes.data_version, container.checksum)
+                self._containers.review(container)
+            elif container is not None:
+                self._containers.rebase(container, attributes)
+        self._metadata.forget(list(inodes))
+
+
+def _lets_in_others(request: Change[Any]) -> bool:
+    """Whether a request may give permissions by more than a mode."""
+    if isinstance(request, SetAttributes):
+        return request.uid is not None or request.gid is not None
+    return isinstance(request, SetXattr | RemoveXattr)

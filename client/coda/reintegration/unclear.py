@@ -1,0 +1,74 @@
+"""Finds out whether the servers have carried out a change whose answer was lost.
+
+When a connection breaks, changes are in flight. This machine carries them out itself, and puts them
+into its log. The servers may have done so, too: they cannot any more, because the session of the
+request has ended (`client/servers/leader_link.py`). What they have done is not the work of others.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import Change, Create, GetAttributes, Lookup, Publish
+from ...servers.interface import MetaServers
+from ..disconnected.change_log import ChangeLog
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.logged import request_of
+from ..disconnected.records import LoggedChange
+
+_GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
+
+
+async def was_carried_out(
+    meta: MetaServers, log: ChangeLog, numbers: Numbers, change: LoggedChange
+) -> bool:
+    """Whether the servers have done all of a change. If so, the log knows it afterwards. All other
+    changes can be carried out again."""
+    request = request_of(change)
+    if isinstance(request, Create) and change.sent_as is not None:
+        return False  # `files.py` finds it, under whatever name it has got
+    if isinstance(request, Create) and request.kind is Kind.FILE:
+        inode = change.made
+        asked: Any = Lookup(numbers.there(request.parent), request.name)
+    elif isinstance(request, Publish):
+        inode = request.inode
+        asked = GetAttributes(numbers.there(inode))
+    else:
+        return False
+    try:
+        reply = await meta.call(asked)
+    except TideError as error:
+        if error.code in _GONE:
+            _note_sent(log, request)  # and others may have saved the file anew since
+            return False
+        raise
+    there: Attributes = reply.attributes
+    if isinstance(request, Publish):
+        # Two machines do not write at the same nanosecond.
+        is_same = (there.size, there.mtime_ns) == (request.size, request.mtime_ns)
+    else:
+        is_same = (there.kind, there.size, there.uid) == (Kind.FILE, 0, request.uid)
+    if not is_same:
+        _note_sent(log, request)
+    else:
+        if change.made:
+            numbers.add(inode, there.inode)
+        log.rebase(replace(there, inode=inode))
+        if isinstance(request, Create):
+            log.rebase_directory(request.parent, reply.parent)
+    return is_same
+
+
+def _note_sent(log: ChangeLog, request: Change[Any]) -> None:
+    """What others have may begin with the bytes of this machine. If more was sent since, that is
+    known already."""
+    if not isinstance(request, Publish):
+        return
+    base = log.base(request.inode)
+    if base is not None and not base.sent_bytes:
+        before_bytes = base.attributes.size
+        log.may_be_sent(request.inode, before_bytes, request.size - before_bytes)

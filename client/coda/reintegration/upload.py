@@ -1,0 +1,248 @@
+"""The bytes of files that only this machine has, on their way to the servers."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import MIB
+from ....fs.messages.meta import CreateUnnamed
+from ...file_io.file import File
+from ...vfs.core import Core
+from ...wholefile.container import Container, checksum_of_all, exactly, pieces
+from ...wholefile.store import Containers
+from ...wholefile.transfer import Transfers
+from ..disconnected.change_log import ChangeLog
+
+MERGED_MAX_BYTES = 4 * MIB
+"""Larger files are not merged."""
+_UNREADABLE = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK, Code.DEVICE_ERROR, Code.CORRUPT})
+"""The bytes are lost, there or here."""
+
+
+class Appended(NamedTuple):
+    """What is known of a file to which this machine has appended: its size before, and how many of
+    the new bytes the servers may have got already, at which position (`records.Base`)."""
+
+    before_bytes: int
+    sent_at: int
+    sent_bytes: int
+
+
+class Merged(NamedTuple):
+    """A file with the text that both machines have appended. ``is_newest``: this machine has the
+    same; else it was written here while that was sent."""
+
+    attributes: Attributes
+    is_newest: bool
+
+
+class Uploads:
+    """Sends containers of this machine's inodes, by a client of its own: ``core``."""
+
+    def __init__(self, core: Core, containers: Containers, log: ChangeLog) -> None:
+        self._core = core
+        self._containers = containers
+        self._log = log
+        self._transfers = Transfers(core)
+        self._sent: dict[int, int] = {}
+        """By inode, the data version, here, of the bytes that were sent with this change."""
+
+    def has(self, inode: int) -> bool:
+        """Whether there are bytes of a file."""
+        return self._containers.newest(inode) is not None
+
+    async def ancestor(self, inode: int, before: Attributes) -> str:
+        """Where the bytes are that a file had on the servers: see ``Conflict.base``."""
+        return await self._containers.ancestor(inode, before)
+
+    def version(self, inode: int) -> int:
+        """The data version, here, of the newest bytes; 0: there are none."""
+        container = self._containers.newest(inode)
+        return 0 if container is None else container.version
+
+    def is_sent(self, inode: int) -> bool:
+        """Whether the newest bytes were sent already."""
+        container = self._containers.newest(inode)
+        if container is None or container.changed:
+            return False
+        base = self._log.base(inode)
+        before = 0 if base is None else base.sent_version
+        return 0 < container.version in (self._sent.get(inode), before)
+
+    def was_sent(self, inode: int, version: int) -> None:
+        """The servers have the bytes of this version."""
+        self._sent[inode] = version
+
+    def done(self) -> None:
+        """All that was to be done with what was sent is done: remember it."""
+        for inode, version in self._sent.items():
+            self._log.was_sent(inode, version)
+        self._sent.clear()
+
+    async def publish(self, inode: int, now: Attributes, mtime_ns: int) -> Attributes:
+        """Replace the content of a file, which the servers have as ``now``; LAYOUT_CHANGED if they
+        do not any more. STALE_HANDLE if the bytes were just removed here, CORRUPT if they are
+        damaged."""
+        container = self._containers.newest(inode)
+        if container is None:
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed here")
+        if not (container.verified or await self._containers.verify(container)):
+            raise TideError(Code.CORRUPT, "the bytes on this machine")
+        async with container.still:
+            if not container.changed or container.mtime_ns is None:
+                container.mtime_ns = mtime_ns  # it may have been set after the last write
+            published = await self._publish(container, now)
+            if not container.changed:
+                self.was_sent(inode, container.version)
+        return published
+
+    async def _publish(self, container: Container, now: Attributes) -> Attributes:
+        file = self._core.files.get(now)
+        reply, _ = await self._transfers.publish(file, container, base=now.data_version, sync=True)
+        return reply.attributes
+
+    @asynccontextmanager
+    async def unnamed(
+        self, inode: int, request: CreateUnnamed, mtime_ns: int
+    ) -> AsyncIterator[Attributes]:
+        """A new file with these bytes that can get a name, so that nobody sees a part of it."""
+        reply = await self._core.meta.call(request)
+        file = self._core.open_files.open_made(reply.attributes)
+        try:
+            yield await self.publish(inode, reply.attributes, mtime_ns)
+        finally:
+            self._core.open_files.released(file)
+
+    async def keep(self, inode: int) -> str:
+        """Keep the bytes of a file in the cache folder, for people; the path there. From now on the
+        file has the servers' content here."""
+        container = self._containers.newest(inode)
+        if container is None:
+            return ""
+        if container.openings:  # who has it open goes on using it
+            container = await self._copy(container)
+        await container.sync()
+        return self._containers.give_away(container)
+
+    async def _copy(self, container: Container) -> Container:
+        copy = self._containers.make(container.inode, 0)
+        async with container.still:
+            for start, end in pieces(list(container.data)):
+                copy.put(start, [await exactly(container, start, end)])
+            copy.resize(container.size)
+        self._containers.outdate(container.inode)
+        return copy
+
+    # --- comparing
+
+    async def is_equal(self, inode: int, there: Attributes) -> bool:
+        """Whether a file on the servers has the same bytes as this machine's version."""
+        container = self._containers.newest(inode)
+        size = 0 if container is None else container.size
+        if there.kind is not Kind.FILE or there.size != size:
+            return False
+        if container is None or not size:
+            return True
+        file = self._core.files.get(there)
+        try:
+            async with container.still:
+                for start, end in pieces([(0, size)]):
+                    ours = await exactly(container, start, end)
+                    if bytes(ours) != await self._theirs(file, there, start, end):
+                        return False
+                if not container.changed:
+                    self.was_sent(inode, container.version)
+        except TideError as error:
+            if error.code in _UNREADABLE:
+                return False
+            raise
+        return True
+
+    async def _theirs(self, file: File, there: Attributes, start: int, end: int) -> bytes:
+        """Bytes of a file on the servers; LAYOUT_CHANGED if it changes meanwhile."""
+        found = b"".join(await self._core.reader.fetch(file, start, end))
+        if file.version != there.data_version:
+            raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
+        return found
+
+    # --- merging
+
+    async def append(
+        self,
+        inode: int,
+        there: Attributes,
+        appended: Appended,
+        mtime_ns: int,
+        version: int,
+        sending: Callable[[int, int], None],
+    ) -> Merged | None:
+        """If both machines have only appended text to a file, put this one's behind that of the
+        others; None: that is not so.
+
+        The result is also the newest content here, as ``version``, unless more was written here
+        meanwhile. ``sending``: is told where so many bytes will be, before they are sent.
+        """
+        container = self._containers.newest(inode)
+        before_bytes, sent_at, sent_bytes = appended
+        if container is None or not _may_be_appended(container, there, appended):
+            return None
+        read_version = container.version
+        file = self._core.files.get(there)
+        try:
+            async with container.still:
+                ours = bytes(await exactly(container, 0, container.size))
+            theirs = await self._theirs(file, there, 0, there.size)
+        except TideError as error:
+            if error.code in _UNREADABLE:
+                return None
+            raise
+        tail = ours[before_bytes:]
+        if ours[:before_bytes] != theirs[:before_bytes] or b"\0" in tail + theirs[before_bytes:]:
+            return None
+        if theirs.endswith(tail) and there.mtime_ns == mtime_ns:
+            sent_at, sent_bytes = len(theirs) - len(tail), len(tail)  # the reply was lost
+        is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
+        if is_sent:  # so it was, and others have appended more since
+            tail = tail[sent_bytes:]
+        elif not before_bytes:
+            return None
+        content = theirs + tail
+        merged = self._new(inode, content, version)
+        merged.mtime_ns = mtime_ns if tail else there.mtime_ns
+        try:
+            if tail and not is_sent:
+                sending(len(theirs), len(tail))
+            published = await self._publish(merged, there) if tail else there
+            is_same = self._containers.newest(inode) is container and not container.changed
+            is_newest = is_same and container.version == read_version
+            if is_newest:
+                self._containers.settle(merged, version, checksum_of_all(content))
+                self._containers.prefer(merged)
+                self.was_sent(inode, version)
+        finally:
+            self._containers.leave(merged)
+        return Merged(published, is_newest)
+
+    def _new(self, inode: int, content: Buffer, version: int) -> Container:
+        """A container that is not found after a restart. This machine's version counts until the
+        servers have the new one."""
+        container = self._containers.make(inode, version)
+        container.put(0, [content])
+        self._containers.settle(container, version, None)
+        return container
+
+
+def _may_be_appended(container: Container, there: Attributes, appended: Appended) -> bool:
+    """Whether both may have appended. An empty file had nothing to append to, unless this machine
+    has sent something; and who has the file open here would replace the result."""
+    return (
+        bool(appended.before_bytes or appended.sent_bytes)
+        and appended.before_bytes < min(container.size, there.size)
+        and container.size + there.size <= MERGED_MAX_BYTES
+        and not (container.changed or container.openings)
+    )
