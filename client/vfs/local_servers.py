@@ -1,6 +1,6 @@
 """Without servers: what a vfs uses of this machine's own answers (`client/coda/disconnected/`)."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
@@ -9,7 +9,7 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
 from ..coda.disconnected.emulator import Made, SentBatch
 from ..coda.disconnected.records import Origin
-from ..coda.disconnected.servers import WriteBack
+from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..servers.interface import HeldLocks
 
 
@@ -21,6 +21,11 @@ class LocalServers(Protocol):
 
     write_back: WriteBack | None
     """Told when this machine begins to answer, and when it ends."""
+
+    interrupted: Callable[[], None]
+    """Called when the mount goes offline, comes back, or has lost its session."""
+
+    log_writes: LogWrites | None
 
     @property
     def emulates(self) -> bool:
@@ -40,8 +45,9 @@ class LocalServers(Protocol):
         """NOT_CACHED while no server can be reached."""
         ...
 
-    def needs_servers(self, what: str) -> AbstractContextManager[None]:
-        """For work that cannot go on without servers: NOT_CACHED as soon as there are none."""
+    def needs_servers(self, what: str, *, publishes: bool = False) -> AbstractContextManager[None]:
+        """For work that cannot go on without servers: NOT_CACHED as soon as there are none.
+        ``publishes``: also when the session expires."""
         ...
 
     def store(

@@ -14,6 +14,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES, KEPT_FILE_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
+from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
@@ -45,6 +46,10 @@ class Publisher:
         self._promises = core.promises
         self._writer = core.writer
         self._clock = core.clock
+        self._files = core.files
+        self.bases = BaseVersions(core)
+        if core.local is not None:
+            core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
         self.tails = Tails()
         """What was appended to containers, and not sent yet."""
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
@@ -62,7 +67,7 @@ class Publisher:
         is_fit = container.is_whole and container.size <= KEPT_FILE_MAX_BYTES
         if container.kept or not is_fit or not self._is_at_rest(file):
             return False
-        if not self._has_all(file, container):
+        if not self._has_all(file, container) or not self.bases.may_write_back(container):
             return False
         content = container.content()
         if content is None:
@@ -115,15 +120,19 @@ class Publisher:
                 return
             # The old content may be on stable storage: then the new one must be, before.
             sync = sync or container.kept or (file.server_size > 0 and tail is None)
+            is_checked = not base and tail is None and self.bases.is_checked(container)
             try:
                 with self._needs_servers(file):
+                    if is_checked:
+                        base = await self.bases.current(container)
                     if tail is None:
                         reply, checksum = await self._replace(file, container, base=base, sync=sync)
                     else:
                         await self._send_tail(file, container, tail, sync=sync)
             except TideError as error:
-                always = error.code in _NO_SERVERS
-                if await self._store_here(file, container, always=always, was_sent=True):
+                is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
+                always = is_conflict or error.code in _NO_SERVERS
+                if await self._store_here(file, container, always=always, was_sent=not is_conflict):
                     return
                 if self._local is not None and error.code is Code.STALE_HANDLE:
                     # It was removed while no server knew that it is open: nobody can open it again.
@@ -145,7 +154,14 @@ class Publisher:
     def _needs_servers(self, file: File) -> AbstractContextManager[None]:
         if self._local is None:
             return nullcontext()
-        return self._local.needs_servers(f"inode {file.inode}")
+        return self._local.needs_servers(f"inode {file.inode}", publishes=True)
+
+    async def _log_writes(self, inode: int, *, appends: bool) -> None:
+        """Implements ``LogWrites``."""
+        file = self._files.peek(inode)
+        for container in self._containers.changed(inode):
+            if file is not None and (appends or self.tails.of(container) is None):
+                await self.publish(file, container)
 
     async def _store_here(
         self, file: File, container: Container, *, always: bool = False, was_sent: bool = False

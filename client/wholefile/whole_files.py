@@ -274,6 +274,7 @@ class WholeFiles:
 
     def _begin(self, file: File, container: Container, flags: int) -> Opened:
         """The container counts as open already."""
+        self.publisher.bases.opened(container)
         known = self._attributes.peek(file.inode)
         is_known = known is not None and known.attributes.data_version == container.version
         if known is not None and is_known and not container.changed:

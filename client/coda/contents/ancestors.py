@@ -157,6 +157,13 @@ class Ancestors:
             return ""
         return one.path
 
+    async def read(self, inode: int, version: int) -> bytes:
+        """The contents of a file at this version; empty if they were not kept."""
+        if not await self.find(inode, version):
+            return b""
+        one = self._of.get((inode, version))
+        return b"" if one is None else bytes(await self._read(one.path, one))
+
     def tidy(self, named: Collection[str]) -> None:
         """Delete those that no change is based on, and no conflict has ``named``."""
         self._failed.clear()

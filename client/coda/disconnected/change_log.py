@@ -28,6 +28,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
+from .file_sets import FileSets
 from .logged import inodes_of, place_freed_by, request_of
 from .optimise import Trails
 from .records import Base, LoggedChange, NewFile, Sending, Settings
@@ -63,6 +64,7 @@ class ChangeLog:
 
     def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
         self.trails = Trails()
+        self.sets = FileSets(tree, lambda place: bool(self.trails.at(place)))
         self._kv = kv
         self._tree = tree
         self._optimises = optimises

@@ -128,7 +128,7 @@ class Emulator:
     ) -> None:
         self.tree = tree
         self.log = log
-        self.locks = LocalLocks(tree.tables.inodes)
+        self.locks = LocalLocks(tree.tables.inodes, log.sets.locked)
         self._storage = storage
         self._state = tree.state
         self._tables = tree.tables
@@ -361,6 +361,8 @@ class Emulator:
             self.tree.place_is(inode, request.parent, request.name)
             if isinstance(request, MakeDirectory):
                 self.tree.begin_names(inode)
+            elif isinstance(request, Create):
+                self.log.sets.created((request.parent, request.name), self.locks.is_locked)
         elif isinstance(request, Link):
             self.tree.place_is(request.inode, request.parent, request.name)
 

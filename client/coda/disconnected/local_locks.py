@@ -17,6 +17,7 @@ from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import (
     GetSessionLocks,
     LockAnswer,
+    LockKind,
     LocksGranted,
     SessionLocks,
     SetLock,
@@ -44,8 +45,9 @@ FIRST_TICKET = 1 << 60
 class LocalLocks:
     """The locks of one session."""
 
-    def __init__(self, inodes: Inodes) -> None:
-        """``inodes``: those that can be locked."""
+    def __init__(self, inodes: Inodes, locked: Callable[[int], None]) -> None:
+        """``inodes``: those that can be locked. ``locked``: called with each one that is."""
+        self._locked = locked
         self.granted: Callable[[LocksGranted], None] = lambda notice: None
         """Called when locks are granted that were waited for."""
         self._inodes = inodes
@@ -66,6 +68,10 @@ class LocalLocks:
                 if error.code is not Code.STALE_HANDLE:
                     raise  # else the file was removed, and nobody can open it again
 
+    def is_locked(self, inode: int) -> bool:
+        """Whether a process holds a lock on the inode."""
+        return any(self._tables.locks.count_held(inode, kind) for kind in LockKind)
+
     def answer(self, request: Request[Any]) -> Message:
         """The reply to one of ``REQUESTS``; all errors that the metaservers give."""
         if isinstance(request, GetSessionLocks):
@@ -82,6 +88,8 @@ class LocalLocks:
                 self.granted(LocksGranted(effect.session, effect.grants))
         if not isinstance(reply, Message):
             raise reply
+        if isinstance(request, SetLock):
+            self._locked(request.inode)
         if isinstance(reply, LockAnswer) and reply.token:
             return replace(reply, token=TOKEN)
         return reply

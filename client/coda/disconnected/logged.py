@@ -10,6 +10,9 @@ from ....fs.messages.base import METHODS, as_sent
 from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
 from .records import LoggedChange
 
+Place = tuple[int, bytes]
+"""A directory, and a name in it."""
+
 INODE_FIELDS = ("inode", "parent", "new_parent")
 """The fields of changes that name inodes."""
 
@@ -49,3 +52,11 @@ def place_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
     if isinstance(request, Rename) and not request.flags & RenameFlags.EXCHANGE:
         return request.parent, request.name
     return None
+
+
+def places_of(request: Change[Any]) -> list[Place]:
+    """The names that a change creates, removes or replaces."""
+    if isinstance(request, Rename):
+        return [(request.parent, request.name), (request.new_parent, request.new_name)]
+    parent: int = getattr(request, "parent", 0)
+    return [(parent, getattr(request, "name", b""))] if parent else []

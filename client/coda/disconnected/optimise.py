@@ -22,6 +22,7 @@ Three things limit what is merged:
 - A change that is being sent stays as it is.
 """
 
+from collections.abc import Collection
 from typing import Any, Protocol
 
 from msgspec.structs import astuple, replace
@@ -43,7 +44,15 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....metaserver.state.tables.inode import Inode
-from .logged import directories_of, inodes_of, request_of, subject_of, with_request
+from .logged import (
+    Place,
+    directories_of,
+    inodes_of,
+    places_of,
+    request_of,
+    subject_of,
+    with_request,
+)
 from .records import LoggedChange
 
 _OF_CONTENT = (Publish, SetAttributes, SetXattr, RemoveXattr)
@@ -73,6 +82,7 @@ class Trails:
 
     def __init__(self) -> None:
         self._of: dict[int, Trail] = {}
+        self._at: dict[Place, set[int]] = {}
 
     def __contains__(self, inode: int) -> bool:
         return inode in self._of
@@ -81,12 +91,18 @@ class Trails:
         """That of an inode."""
         return self._of.get(inode) or Trail()
 
+    def at(self, place: Place) -> Collection[int]:
+        """The numbers of the changes that use a name."""
+        return self._at.get(place, ())
+
     def stored(self) -> list[int]:
         """All files whose bytes were changed."""
         return [inode for inode, trail in self._of.items() if trail.stores]
 
     def added(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
         """There is a change with this number."""
+        for place in places_of(request):
+            self._at.setdefault(place, set()).add(number)
         for inode in inodes_of(change, request):
             trail = self._of.setdefault(inode, Trail())
             trail.count += 1
@@ -102,6 +118,10 @@ class Trails:
 
     def removed(self, number: int, change: LoggedChange, request: Change[Any]) -> set[int]:
         """It is gone. The inodes that it concerned."""
+        for place in set(places_of(request)):
+            self._at[place].remove(number)
+            if not self._at[place]:
+                del self._at[place]
         trail = self._of[subject_of(change, request)]
         trail.own.remove(number)
         if isinstance(request, Publish):

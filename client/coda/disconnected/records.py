@@ -21,6 +21,7 @@ that are empty in a client:
 | ``V`` inode            | the data version that its bytes had here before the servers got them |
 | ``W`` inode            | something of it should be asked for; whether that is its names    |
 | ``X`` inode            | its ``change`` when all its extended attributes were known        |
+| 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -45,6 +46,7 @@ SENT = b"V"
 SETTINGS = b"S"
 WANTED = b"W"
 XATTRS = b"X"
+FILE_SET = b"\xe0"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
@@ -143,6 +145,18 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """The one that may have got the name of this one then."""
 
 
+class SentGroup(msgspec.Struct, array_like=True, frozen=True):
+    """The effect of a batch that applies a group (`client/coda/reintegration/groups.py`).
+
+    ``files``: this machine's inode number, the servers' inode number, directory and name of each
+    file that gets its contents from the batch. ``names``: each directory, with the number of data
+    versions that the batch adds to it.
+    """
+
+    files: list[tuple[int, int, int, bytes]]
+    names: list[tuple[int, int]]
+
+
 class Sending(msgspec.Struct, array_like=True, frozen=True):
     """A batch of changes for the metaservers: see `fs/messages/modlog.py`.
 
@@ -155,3 +169,5 @@ class Sending(msgspec.Struct, array_like=True, frozen=True):
     batch: int
     changes: list[int]
     made: list[tuple[int, int]]
+    group: SentGroup | None = None
+    """If it is set, the batch has the effect of ``changes``, by other requests."""

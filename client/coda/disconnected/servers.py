@@ -104,6 +104,7 @@ class _Agreed(NamedTuple):
 
     session: int
     held: list[SetLock]
+    there: list[SetLock]
     answers: list[LockAnswer | None]
 
 
@@ -118,6 +119,13 @@ class WriteBack(Protocol):
         """The servers answer again. In the directories ``guessed`` they may have other names than
         this machine has told, though at the same version."""
         ...
+
+
+class LogWrites(Protocol):
+    """Logs what was written to a file that is still open, as an offline fsync(2) does."""
+
+    async def __call__(self, inode: int, *, appends: bool) -> None:
+        """``appends``: also if the file was only appended to."""
 
 
 class _Unsent:
@@ -159,6 +167,11 @@ class DisconnectableServers:
         """Called when this machine is about to answer itself."""
         self.changed_elsewhere: Callable[[list[int]], None] = lambda inodes: None
         """Called with inodes that others are about to change."""
+        self.interrupted: Callable[[], None] = lambda: None
+        """Called when the mount goes offline, comes back, or has lost its session."""
+        self.log_writes: LogWrites | None = None
+        self.must_review: Callable[[], bool] = lambda: False
+        """Whether open files must be compared with the servers before the mount is connected."""
         self.write_back: WriteBack | None = None
         self._remote = remote
         self._emulator = emulator
@@ -171,9 +184,12 @@ class DisconnectableServers:
         self._opened: dict[int, int] = {}
         """How often each inode is open."""
         self._locked_there: list[SetLock] = []
-        """Locks that an earlier connection may have left on the servers."""
+        """Locks that an earlier connection may have left on the servers, with their inode numbers
+        of that time: a conflict moves an open file to another inode."""
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
+        self._publishing: set[trio.CancelScope] = set()
+        """The part of that work that also ends with the session."""
         self._agreed: _Agreed | None = None
         """What the servers have said about the locks that are held here."""
         self._nursery: trio.Nursery | None = None
@@ -226,7 +242,7 @@ class DisconnectableServers:
         """Enter the state that follows from what has happened."""
         now_ns = self.clock.monotonic_ns()
         before = self.state
-        unsent = bool(self._emulator.log) or not self._has_agreed()
+        unsent = bool(self._emulator.log) or not self._has_agreed() or self.must_review()
         after = self.connectivity.next_state(now_ns, unsent=unsent)
         if after is not before:
             self._enter(after)
@@ -246,6 +262,7 @@ class DisconnectableServers:
         self.changed = trio.Event()
 
     def _change_sides(self, after: State, now_ns: int) -> None:
+        self.interrupted()
         if after.emulates:
             if not self._emulator.log.sender:  # what is in flight may still be carried out in it
                 self._emulator.log.sends_in(self.session_there)
@@ -267,6 +284,7 @@ class DisconnectableServers:
             return
         if self.write_back is not None:
             self.write_back.go_on(self._emulator.tree.take_guessed())
+        self._emulator.log.sets.clear()
         self._open_again()
         session, self._session = self._session, self._remote.session
         self._give_locks()
@@ -304,7 +322,7 @@ class DisconnectableServers:
         self._agreed = None
         self._emulator.locks.begin(self._session, held)
         if self.locks is not None:
-            self._locked_there = held + self.locks.wanted()
+            self._locked_there = self.numbers.to_servers(held + self.locks.wanted())
             self.locks.moved(self._session, [])
 
     def _has_agreed(self) -> bool:
@@ -314,7 +332,8 @@ class DisconnectableServers:
         held, agreed = self.locks.held(), self._agreed
         if agreed is None:
             return not held and not self._locked_there
-        return agreed.session == self._remote.session and agreed.held == held
+        there = self.numbers.to_servers(held)
+        return (agreed.session, agreed.held, agreed.there) == (self._remote.session, held, there)
 
     async def agree_on_locks(self) -> None:
         """Ask the servers for the locks that are held here, and release what an earlier connection
@@ -322,23 +341,24 @@ class DisconnectableServers:
         while not self._has_agreed():
             assert self.locks is not None, "it has locks"
             session, held = self._remote.session, self.locks.held()
+            there = self.numbers.to_servers(held)
             try:
-                await self._release_old(session, held)
-                answers = [await self._lock_there(session, request) for request in held]
+                await self._release_old(session, there)
+                answers = [await self._lock_there(session, request) for request in there]
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
             else:
-                self._agreed = _Agreed(session, held, answers)
+                self._agreed = _Agreed(session, held, there, answers)
 
     async def _release_old(self, session: int, held: list[SetLock]) -> None:
         old = [request for request in self._locked_there if request not in held]
         if self._agreed is not None:
-            old += [request for request in self._agreed.held if request not in held]
+            old += [request for request in self._agreed.there if request not in held]
         if not old:
             return
         there = await self._remote.call(GetSessionLocks(session), session=session)
-        for request in map(self.numbers.to_servers, old):
+        for request in old:
             inode, kind, owner = request.inode, request.kind, request.owner
             try:
                 for ticket in there.waiting:
@@ -351,7 +371,7 @@ class DisconnectableServers:
 
     async def _lock_there(self, session: int, request: SetLock) -> LockAnswer | None:
         try:
-            return await self._remote.call(self.numbers.to_servers(request), session=session)
+            return await self._remote.call(request, session=session)
         except TideError as error:
             if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
                 raise
@@ -600,15 +620,19 @@ class DisconnectableServers:
             raise TideError(Code.NOT_CACHED, what)
 
     @contextmanager
-    def needs_servers(self, what: str) -> Iterator[None]:
-        """For work that cannot go on without servers: NOT_CACHED as soon as there are none."""
+    def needs_servers(self, what: str, *, publishes: bool = False) -> Iterator[None]:
+        """For work that cannot go on without servers: NOT_CACHED as soon as there are none.
+        ``publishes``: also when the session expires, as the machine may have slept for days."""
         scope = trio.CancelScope()
         self._working.add(scope)
+        if publishes:
+            self._publishing.add(scope)
         try:
             with scope:
                 yield
         finally:
             self._working.remove(scope)
+            self._publishing.discard(scope)
         if scope.cancelled_caught:
             raise TideError(Code.NOT_CACHED, what)
 
@@ -682,6 +706,25 @@ class DisconnectableServers:
         """Whether a file is open here."""
         return inode in self._opened
 
+    def open_inodes(self) -> list[int]:
+        """All files that are open here."""
+        return list(self._opened)
+
+    def is_locked(self, inode: int) -> bool:
+        """Whether a file is locked here, while this machine answers."""
+        return self._emulator.locks.is_locked(inode)
+
+    def corrected(self, inodes: list[int]) -> None:
+        """Reintegration has changed these inodes in the tree: the mount and its kernel must drop
+        what they have cached."""
+        if self._nursery is not None:
+            self._nursery.start_soon(self._recall, inodes)
+
+    async def _recall(self, inodes: list[int]) -> None:
+        recalling = None if self._events is None else self._events.recalled(inodes)
+        if recalling is not None:
+            await recalling
+
     def released(self, inode: int, *, known: bool = True) -> None:
         self._opened[inode] -= 1
         if not self._opened[inode]:
@@ -704,6 +747,9 @@ class DisconnectableServers:
             self._events.linked()
 
     def expired(self, session: int) -> None:
+        self.interrupted()
+        for scope in self._publishing:
+            scope.cancel()
         if not self.emulates and self._events is not None:
             self._events.expired(session)
 
@@ -748,9 +794,7 @@ class DisconnectableServers:
                 continue
             self._learner(request)(reply)
         self._learn(len(self._replies))
-        recalling = None if self._events is None else self._events.recalled(list(inodes))
-        if recalling is not None:
-            await recalling
+        await self._recall(list(inodes))
 
     def _granted_here(self, notice: LocksGranted) -> None:
         if self._events is not None:

@@ -402,6 +402,20 @@ class Tree:
         self.tables.inodes.put(inode)
         self._enter(directory, name, Dentry(found.number, found.kind, self._next_cookie(directory)))
 
+    def set_name(self, directory: int, name: bytes, number: int) -> None:
+        """Give a name to a known file, or free it (0), without a logged change: reintegration
+        corrects the tree."""
+        before, inode = self.tables.names.resolve(directory, name), self.inode(directory)
+        if before == number or inode is None:
+            return
+        inode.size += bool(number) - bool(before)
+        inode.data_changed(inode.mtime_ns)
+        self.tables.inodes.put(inode)
+        if before:
+            self._leave(directory, name, before)
+        if number:
+            self._enter(directory, name, Dentry(number, Kind.FILE, self._next_cookie(directory)))
+
     def _learned(self, directory: Attributes, news: int) -> None:
         """So many names of a directory were new."""
         number, version = directory.inode, directory.data_version

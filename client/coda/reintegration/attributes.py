@@ -63,6 +63,13 @@ def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
     )
 
 
+def at_version(now: Attributes, change: int, data_version: int) -> Attributes:
+    """An inode as a batch has left it, from attributes that may be newer."""
+    # A later change by others must not look like a mark: see ``was_only_marked``.
+    ctime_ns = now.ctime_ns - (now.change != change)
+    return replace(now, ctime_ns=ctime_ns, change=change, data_version=data_version)
+
+
 def may_still_write(before: Attributes, now: Attributes) -> bool:
     """Whether who could write before may do so now.
 

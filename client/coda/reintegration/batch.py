@@ -24,7 +24,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -76,9 +76,10 @@ from ..disconnected.logged import (
     place_freed_by,
     request_of,
 )
-from ..disconnected.records import Base, LoggedChange, Sending
-from .attributes import may_still_write, with_old_bytes
+from ..disconnected.records import Base, LoggedChange, Sending, SentGroup
+from .attributes import at_version, may_still_write, with_old_bytes
 from .claims import Claims
+from .group_outcome import note_applied
 from .questions import MISSED, Questions, each
 from .remote import UNREACHABLE
 
@@ -106,6 +107,18 @@ Unit = list[Item]
 """Changes that must be in the same batch."""
 
 
+class Limits(Protocol):
+    """What must not be in an ordinary batch (`group_rules.py`)."""
+
+    def is_ordinary(self, number: int, change: LoggedChange) -> bool:
+        """Whether a change may be in a batch."""
+        ...
+
+    async def whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
+        """The first units, up to a save that could fail half-way."""
+        ...
+
+
 class Batches:
     """Sends batches in one session."""
 
@@ -119,9 +132,11 @@ class Batches:
         settle: Settle,
     ) -> None:
         """``core``: a client that speaks with the servers only."""
+        self.limits: Limits | None = None
         self._meta = core.meta
         self._claims = claims
         self._containers = containers
+        self._local = local
         self._log = local.log
         self._tree = local.tree
         self._journal = local.journal
@@ -129,8 +144,8 @@ class Batches:
         self._settle = settle
         self._transfers = Transfers(core)
         self._there = Questions(core.meta)
-        self._seen: dict[int, int] = {}
-        """The ``change`` of each inode when it was compared."""
+        self._seen: dict[int, Attributes] = {}
+        """Each inode when it was compared."""
         self._begun: LogBegun | None = None
         self._next_inode = 0
         self._batch = 1
@@ -153,6 +168,8 @@ class Batches:
         staged: dict[int, File] = {}
         try:
             units = await self._readable(await self._unchanged(units))
+            if self.limits is not None:
+                units = await self.limits.whole_saves(units, self._seen)
             run = [item for unit in units for item in unit]
             if run:
                 await self._upload(run, staged)
@@ -214,7 +231,8 @@ class Batches:
         request = request_of(change)
         if change.is_unclear or number in self._alone or not isinstance(request, LOGGED):
             return None
-        if self._log.is_renamed(request):
+        is_ordinary = self.limits is None or self.limits.is_ordinary(number, change)
+        if not is_ordinary or self._log.is_renamed(request):
             return None
         if not isinstance(request, Publish):
             return [Item(number, change, request)]
@@ -238,14 +256,14 @@ class Batches:
         made = {item.change.made for item in run} - {0}
         bases = {inode for item in run for inode in based_on(item)} - made
         now = await self._there.attributes({self._numbers.there(inode): inode for inode in bases})
-        self._seen = {inode: attributes.change for inode, attributes in now.items()}
+        self._seen = now
         for inode, attributes in now.items():
             base = self._log.base(inode)
             if base is not None and was_only_marked(base.attributes, attributes):
                 self._log.rebase(replace(attributes, inode=inode))
         needed = needed_names(run)
         looked_at = [item for item in run if self._must_look(item, made, now, needed)]
-        lost = await self._lost_names(looked_at) | await self._in_small_volumes(run, made)
+        lost = await self._lost_names(looked_at)
         lost |= last_names(run, {inode: one.links for inode, one in now.items()}, self._is_here)
         for at, unit in enumerate(units):
             if any(item.number in lost or not self._is_same(item, made, now) for item in unit):
@@ -317,25 +335,6 @@ class Batches:
         await each(look, run)
         return lost
 
-    async def _in_small_volumes(self, run: Sequence[Item], made: set[int]) -> set[int]:
-        """Changes that replace a file by one whose bytes may be refused, because there is a quota:
-        those must be there before."""
-        written = {item.request.inode for item in run if isinstance(item.request, Publish)}
-        risky = [
-            (item.number, item.request.new_parent)
-            for item in run
-            if isinstance(item.request, Rename)
-            and item.change.target in written
-            and item.change.displaced
-        ]
-        homes = {self._numbers.there(self._known_near(inode, made)) for _, inode in risky}
-        limited = await self._there.limited(homes)
-        return {
-            number
-            for number, inode in risky
-            if self._numbers.there(self._known_near(inode, made)) in limited
-        }
-
     def _known_near(self, inode: int, made: set[int]) -> int:
         """An inode in the same volume that the servers know."""
         while inode in made or self._numbers.is_only_here(inode):
@@ -398,12 +397,39 @@ class Batches:
         else:
             await self._carried_out(sending, reply)
 
+    async def send_group(
+        self,
+        changes: Mapping[int, LoggedChange],
+        requests: Sequence[Change[Any]],
+        effect: SentGroup,
+    ) -> bool:
+        """Send requests that have the ``effect`` of some changes, while the caller has claimed all
+        that they touch; whether the servers have applied them. LAYOUT_CHANGED: a claim was lost."""
+        begun = await self._begin(0)
+        time_ns = max(change.time_ns for change in changes.values())
+        made = [Made(one.METHOD, list(as_sent(one)), time_ns) for one in requests]
+        sending = Sending(begun.log, self._batch, list(changes), [], effect)
+        self._log.send(sending)
+        await self._journal.sync()
+        try:
+            reply = await self._claims.send(Reintegrate(begun.log, self._batch, made))
+        except TideError as error:
+            if error.code is Code.LAYOUT_CHANGED:  # it was not sent
+                self._log.sent()
+                raise
+            if not await self.recover():
+                raise
+            return True
+        await self._carried_out(sending, reply)
+        return not reply.refused
+
     async def _is_as_seen(self, inodes: Mapping[int, int]) -> bool:
         """Whether nobody has changed these since they were compared. The servers do not check all
         of that. ``inodes``: this machine's numbers, by those of the servers."""
         now = await self._there.attributes(inodes) if inodes else {}
         return all(
-            inode in now and now[inode].change == self._seen.get(inode) for inode in inodes.values()
+            inode in now and inode in self._seen and now[inode].change == self._seen[inode].change
+            for inode in inodes.values()
         )
 
     async def _packed(
@@ -510,6 +536,9 @@ class Batches:
 
     async def _carried_out(self, sending: Sending, reply: Reintegrated) -> None:
         """The servers have executed a batch. All that follows from it is noted at once."""
+        if sending.group is not None:
+            await self._group_applied(sending, sending.group, reply)
+            return
         created = {there: inode for inode, there in sending.made}
         here = {
             inode: created.get(inode) or self._numbers.here(inode) for inode, *_ in reply.versions
@@ -528,15 +557,7 @@ class Batches:
             known = self._tree.inode(inode)
             attributes = now.get(inode) or (known and known.attributes())
             if attributes and self._log.touches(inode):
-                # A later change by others must not look like a mark: see ``was_only_marked``.
-                ctime_ns = attributes.ctime_ns - (attributes.change != version)
-                attributes = replace(
-                    attributes,
-                    inode=inode,
-                    ctime_ns=ctime_ns,
-                    change=version,
-                    data_version=data_version,
-                )
+                attributes = replace(at_version(attributes, version, data_version), inode=inode)
                 self._log.rebase(self._without_others(attributes, own[inode]))
         settled: dict[int, Base | None] = {}
         for at, number in sent:
@@ -548,6 +569,22 @@ class Batches:
             if refused[at].code not in MISSED or number in self._refused:
                 self._alone.add(number)
             self._refused.add(number)
+        self._batch = sending.batch + 1
+        self._finish(settled)
+
+    async def _group_applied(
+        self, sending: Sending, effect: SentGroup, reply: Reintegrated
+    ) -> None:
+        """After a refusal the changes stay in the log: the rules for single changes find out what
+        is left to do, and why."""
+        settled: dict[int, Base | None] = {}
+        if reply.refused:
+            log.info("a group of changes is refused: %s", reply.refused[0].detail)
+        else:
+            settled = await note_applied(
+                self._local, self._numbers, self._there, sending, effect, reply
+            )
+            self._done += len(sending.changes)
         self._batch = sending.batch + 1
         self._finish(settled)
 

@@ -3,14 +3,31 @@
 from ....fs.limits import NAME_MAX_BYTES
 
 
-def telling_name(name: bytes, host: str, date: str, attempt: int) -> bytes:
+def conflict_name(
+    name: bytes, host: str, date: str, attempt: int, *, reserved: int = 0, is_ref: bool = False
+) -> bytes:
     """A name for this machine's version of a file: ``report (conflict, laptop 2026-12-21).txt``.
-    ``attempt``, from 1 on, makes it another one."""
+
+    ``attempt``, from 1 on, makes it another one. ``reserved``: the length of a suffix that must
+    still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no two
+    dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21``.
+    """
     stem, dot, suffix = name.rpartition(b".")
     if not stem or len(suffix) > 16:
         stem, dot, suffix = name, b"", b""
-    again = f" {attempt}" if attempt > 1 else ""
-    clean = "".join(c if c.isascii() and (c.isalnum() or c in "-_.") else "_" for c in host)[:64]
-    note = f" (conflict, {clean} {date}{again})".encode()
-    room = NAME_MAX_BYTES - len(note) - len(dot) - len(suffix)
-    return stem[:room].decode(errors="ignore").encode() + note + dot + suffix
+    again = [str(attempt)] if attempt > 1 else []
+    allowed = "-_" if is_ref else "-_."
+    clean = "".join(c if c.isascii() and (c.isalnum() or c in allowed) else "_" for c in host)[:64]
+    if is_ref:
+        note = "-".join([".conflict", clean, date, *again]).encode()
+    else:
+        note = f" (conflict, {' '.join([clean, date, *again])})".encode()
+    room = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
+    return _shortened(stem, room) + note + dot + suffix
+
+
+def _shortened(stem: bytes, length: int) -> bytes:
+    """At most ``length`` bytes, without splitting a UTF-8 sequence."""
+    while 0 < length < len(stem) and stem[length] & 0xC0 == 0x80:
+        length -= 1
+    return stem[:length]

@@ -106,7 +106,7 @@ class Files:
             )
             async with self._uploads.unnamed(inode, unnamed, self._mtime_ns(inode)) as file:
                 if is_copy:
-                    await self._copy_xattrs(inode, file.inode)
+                    await copy_xattrs(self._meta, self._tree, inode, file.inode)
                 self._places.sends_as(NewFile(file, self._uploads.version(inode)))
                 reply = await self._meta.call(Link(file.inode, home, name))
         else:
@@ -120,14 +120,6 @@ class Files:
             return reply.attributes
         time = SetAttributes(reply.attributes.inode, mtime_ns=self._mtime_ns(inode))
         return (await self._meta.call(time)).attributes
-
-    async def _copy_xattrs(self, inode: int, there: int) -> None:
-        for name, value in [*self._tree.tables.xattrs.of(inode)]:
-            try:
-                await self._meta.call(SetXattr(there, name, value, 0))
-            except TideError as error:
-                if error.code is not Code.NOT_PERMITTED:  # a limited machine cannot set all
-                    raise
 
     def _mtime_ns(self, inode: int) -> int:
         known = self._tree.inode(inode)
@@ -248,6 +240,16 @@ class Files:
         path, ours = self._places.path(parent, name), self._places.path(parent, made.name)
         is_ours = made.is_new or made.attributes.mtime_ns == self._mtime_ns(inode)
         return path, ours if is_ours or ours != path else ""
+
+
+async def copy_xattrs(meta: MetaServers, tree: Tree, inode: int, there: int) -> None:
+    """Give a new file on the servers the extended attributes of a file of this machine."""
+    for name, value in [*tree.tables.xattrs.of(inode)]:
+        try:
+            await meta.call(SetXattr(there, name, value, 0))
+        except TideError as error:
+            if error.code is not Code.NOT_PERMITTED:  # a limited machine cannot set all
+                raise
 
 
 REMOVED = "others have removed it: it stays"

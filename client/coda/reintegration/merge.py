@@ -64,7 +64,7 @@ ROOM_PATIENCE_S = 30
 """So long changes wait for room on the servers. There may be more soon: deleted files give theirs
 back late, and a chunkserver may be about to return."""
 
-_OUTDATED = frozenset(
+OUTDATED = frozenset(
     {
         *(Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.LAYOUT_CHANGED),
         *(Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY),
@@ -112,6 +112,7 @@ class Merger:
         self._places = Places(
             meta, self._remote, tree, log, numbers, local.conflicts, host, local.journal.commit
         )
+        self.places = self._places
         self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
         self._waits_for_room = ROOM_PATIENCE_S
         self._left: set[int] = set()
@@ -147,7 +148,7 @@ class Merger:
                     await trio.sleep(1)
                     continue
                 attempt += 1
-                if error.code not in _OUTDATED or attempt == ATTEMPTS_MAX:
+                if error.code not in OUTDATED or attempt == ATTEMPTS_MAX:
                     await self._refused(request, change, error)
                     return False
                 await trio.sleep(PAUSE_MS / 1000 * 2**attempt)
@@ -325,7 +326,8 @@ class Merger:
 
     def _is_used_later(self, place: tuple[int, bytes]) -> bool:
         """Whether a change in the log makes this name."""
-        return any(place == _new_place(request_of(change)) for _, change in self._log.all())
+        changes = map(self._log.change, self._log.trails.at(place))
+        return any(place == _new_place(request_of(change)) for change in changes)
 
     async def _remove_directory(self, request: RemoveDirectory, change: LoggedChange) -> None:
         place = request.parent, request.name

@@ -21,7 +21,8 @@ from ..disconnected.inode_numbers import Numbers
 from ..disconnected.records import NewFile
 from ..disconnected.tree import Tree
 from .attributes import may_still_write, with_old_bytes
-from .conflict_names import telling_name
+from .conflict_names import conflict_name
+from .git_directory import git_directory_of
 from .remote import Remote
 
 NOWHERE = 0
@@ -225,9 +226,8 @@ class Places:
     ) -> Made:
         """Make something under a name of this machine, or under a telling name if others have used
         it. What is there already and ``is_same`` will do."""
-        date = datetime.fromtimestamp(self.now_ns // 10**9, UTC).date().isoformat()
         for attempt in count():
-            free = telling_name(name, self._host, date, attempt) if attempt else name
+            free = self.conflict_name(parent, name, attempt) if attempt else name
             there = await self._remote.lookup(home, free)
             if there is not None and not await is_same(there):
                 continue
@@ -237,6 +237,12 @@ class Places:
                 await self.were_done(parent)
             return made
         raise AssertionError("there is always a next name")
+
+    def conflict_name(self, parent: int, name: bytes, attempt: int, reserved: int = 0) -> bytes:
+        """A name for this machine's version of a file: see `conflict_names.py`."""
+        date = datetime.fromtimestamp(self.now_ns // 10**9, UTC).date().isoformat()
+        is_ref = git_directory_of(self._tree, parent) is not None
+        return conflict_name(name, self._host, date, attempt, reserved=reserved, is_ref=is_ref)
 
     def removed(self, parent: int, name: bytes) -> None:
         """A name of this machine was removed from the servers."""

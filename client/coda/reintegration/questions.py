@@ -57,7 +57,12 @@ class Questions:
         wanted = set(directories)
 
         async def ask(inode: int) -> None:
-            self._limited[inode] = (await self._meta.call(GetSpace(inode))).by_quota
+            try:
+                self._limited[inode] = (await self._meta.call(GetSpace(inode))).by_quota
+            except TideError as error:
+                if error.code not in MISSED:
+                    raise
+                self._limited[inode] = False
 
         await each(ask, [inode for inode in wanted if inode not in self._limited])
         return {inode for inode in wanted if self._limited[inode]}

@@ -45,11 +45,16 @@ from ..disconnected.servers import DisconnectableServers
 from .attributes import with_old_bytes
 from .batch import Batches
 from .claims import Claims
+from .git_refs import GitReferences
+from .group_rules import GroupRules
+from .group_sender import GroupSender
 from .merge import Merger
+from .open_files import OpenFileReview
 from .plan import Planned, Planner
 from .questions import Questions
 from .unclear import was_carried_out
 from .upload import Uploads
+from .withdrawals import Withdrawals
 
 log = logging.getLogger(__name__)
 
@@ -80,6 +85,8 @@ class Reintegration:
         self._open_courier = open_courier
         self._sent = 0
         self._has_warned = False
+        self._review = OpenFileReview(local, servers, containers)
+        servers.must_review = lambda: bool(self._review.pending())
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -177,32 +184,57 @@ class Reintegration:
         merger = Merger(
             core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
         )
+        questions, places, containers = Questions(core.meta), merger.places, self._containers
+        sender = GroupSender(core, claims, batches, places, containers, local, numbers)
+        withdrawals = Withdrawals(local, self._servers, containers, uploads, places, self._settle)
+        git = GitReferences(core, self._servers, containers, local, places, sender)
+        rules = GroupRules(local, numbers, questions, places, sender, withdrawals, git)
+        batches.limits = rules
         self._sent = 0
         log.info("%d changes are sent", len(local.log))
-        while self._may_send() and local.log:
+        while self._may_send():
             await self._sends_in(core.meta.session)
+            if not local.log:
+                await self._review.run(questions, sender, rules)
+                if not local.log:
+                    break
+            waiting = len(local.log)
             sent = await batches.send(self._is_due)
             self._sent += sent
-            if not sent:
+            if sent or not local.log:
+                continue
+            if await self._was_applied(core) or await rules.send_first():
+                self._sent += max(0, waiting - len(local.log))
+            else:
                 await self._send_first(core, merger)
         # The servers forget the outcome of a batch with the session that has sent it.
         await local.journal.sync()
         if self._containers.ancestors is not None:
             self._containers.ancestors.tidy(local.conflicts.bases())
 
+    async def _was_applied(self, core: Core) -> bool:
+        """Whether the servers had applied the first change when its reply was lost. Then it leaves
+        the log."""
+        changes = self._local.log
+        number, change = next(changes.all())
+        numbers = self._servers.numbers
+        if not change.is_unclear or not await was_carried_out(core.meta, changes, numbers, change):
+            return False
+        self._metadata.forget(list(inodes_of(change, request_of(change))))
+        self._settle(changes.done(number, change))
+        self._local.journal.commit()
+        return True
+
     async def _send_first(self, core: Core, merger: Merger) -> None:
         """Send one change by the rules for conflicts."""
         changes = self._local.log
         number, change = next(changes.all())
         changes.hand_out([number])
-        request, is_done = request_of(change), True
+        request = request_of(change)
         try:
-            if not change.is_unclear or not await was_carried_out(
-                core.meta, changes, self._servers.numbers, change
-            ):
-                if isinstance(request, Publish):
-                    await self._hide(core, request.inode, number)
-                is_done = await merger.carry_out(change)
+            if isinstance(request, Publish):
+                await self._hide(core, request.inode, number)
+            is_done = await merger.carry_out(change)
         finally:
             changes.sent()
         # Its bytes may be merged with those of others, long before all changes of it are sent.

@@ -1,0 +1,217 @@
+"""Keeps the commits of both sides reachable when a side has packed its Git references.
+
+A reference in a file of its own needs nothing special: its conflict copy is a valid reference. But
+`git gc` moves references into the file ``packed-refs``, and a file of the same name hides the entry
+there (gitrepository-layout(5)). So the two sides may change one reference in different files, and
+a conflict copy of ``packed-refs`` is invisible to Git. Before the first reference is sent, each
+reference at risk gets a file of its own again, which changes nothing for Git.
+"""
+
+from __future__ import annotations
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import MIB
+from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Publish
+from ...vfs.core import Core
+from ...wholefile.container import checksum_of_all, exactly
+from ...wholefile.store import Containers
+from ..disconnected.conflicts import Kind as Why
+from ..disconnected.local import Local
+from ..disconnected.logged import places_of, request_of
+from ..disconnected.records import LoggedChange, Origin
+from ..disconnected.servers import DisconnectableServers
+from .git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
+from .group_sender import GroupSender
+from .groups import inode_before
+from .places import Places
+from .remote import UNREACHABLE, Remote
+
+READ_MAX_BYTES = 16 * MIB
+"""About 200,000 references."""
+
+
+class GitReferences:
+    """Protects each repository once in a session."""
+
+    def __init__(
+        self,
+        core: Core,
+        servers: DisconnectableServers,
+        containers: Containers,
+        local: Local,
+        places: Places,
+        sender: GroupSender,
+    ) -> None:
+        self._core = core
+        self._servers, self._numbers = servers, servers.numbers
+        self._containers = containers
+        self._log, self._tree = local.log, local.tree
+        self._places = places
+        self._sender = sender
+        self._remote = Remote(core.meta, servers.numbers)
+        self._protected: set[int] = set()
+        self._found: dict[int, tuple[int, list[bytes]] | None] = {}
+        """The result of ``git_directory_of``, by directory."""
+
+    def at_risk(self, change: LoggedChange) -> int:
+        """The Git directory whose references a change concerns, if it is not protected yet; or
+        0."""
+        for directory, name in places_of(request_of(change)):
+            if directory not in self._found:
+                self._found[directory] = git_directory_of(self._tree, directory)
+            git, names = self._found[directory] or (0, [])
+            is_new = git not in self._protected and not self._numbers.is_only_here(git)
+            if git and is_new and [*names, name][0] in (REFS, PACKED):
+                return git
+        return 0
+
+    async def protect(self, git: int) -> None:
+        """Protect the references of a repository."""
+        try:
+            await self._protect(git)
+        except TideError as error:
+            if error.code in UNREACHABLE:
+                raise
+            path = self._places.path(git, PACKED)
+            detail = f"the references of both sides could not be compared ({error}): check them"
+            self._places.report(Why.UPDATE_UPDATE, path, detail)
+        self._protected.add(git)
+
+    async def _protect(self, git: int) -> None:
+        place = git, PACKED
+        old, there = inode_before(self._log, self._tree, place), await self._lookup(git, (PACKED,))
+        they_packed = not self._sender.is_unchanged(old, there)
+        we_packed = bool(self._log.trails.at(place))
+        if not (they_packed or we_packed):
+            return
+        ours = parse_packed(await self._read_ours(self._tree.find(*place) or 0))
+        base = parse_packed(await self._read_base(old)) if we_packed else dict(ours)
+        theirs = parse_packed(await self._read_theirs(there))
+        loose = dict(self._loose(self._tree.find(git, REFS) or 0, (REFS,)))
+        changed = {name for name, value in ours.items() if base.get(name) != value}
+        changed |= {name for name, inode in loose.items() if self._log.touches(inode)}
+        for name in sorted(changed):
+            inode = loose.get(name, 0)
+            value = await self._read_ours(inode) if inode else ours[name]
+            their_file = await self._lookup(git, name)
+            their_value = await self._read_theirs(their_file) if their_file else theirs.get(name)
+            old = self._inode_before(git, name)
+            is_same_file = self._sender.is_unchanged(old, their_file)
+            is_theirs_new = not (is_same_file and (old or not they_packed))
+            if is_theirs_new:
+                before = await self._read_base(old) if old else base.get(name)
+                is_theirs_new = their_value not in (None, value, before)
+            if is_theirs_new and their_file is None and their_value is not None:
+                await self._create_theirs(git, name, their_value)
+            if not inode and (is_theirs_new or (they_packed and their_value != value)):
+                await self._create_ours(git, name, value, is_conflict=is_theirs_new)
+
+    # --- this machine
+
+    def _loose(self, directory: int, path: Name) -> list[tuple[Name, int]]:
+        """The files below a directory."""
+        found = []
+        for name, inode in self._tree.names(directory):
+            known = self._tree.inode(inode)
+            if known is not None and known.kind is Kind.DIRECTORY:
+                found += self._loose(inode, (*path, name))
+            elif known is not None and known.kind is Kind.FILE and not name.endswith(b".lock"):
+                found.append(((*path, name), inode))
+        return found
+
+    def _inode_before(self, directory: int, name: Name) -> int:
+        for part in name:
+            directory = inode_before(self._log, self._tree, (directory, part))
+        return directory
+
+    async def _read_ours(self, inode: int) -> bytes:
+        container = self._containers.newest(inode)
+        if container is None:
+            return b""
+        self._containers.enter(container)
+        try:
+            return bytes(await exactly(container, 0, min(container.size, READ_MAX_BYTES)))
+        finally:
+            self._containers.leave(container)
+
+    async def _read_base(self, inode: int) -> bytes:
+        """The contents of a file before this machine changed it; empty if they were not kept."""
+        base, ancestors = self._log.base(inode), self._containers.ancestors
+        if base is None or ancestors is None:
+            return b""
+        await self._containers.ancestor(inode, base.attributes)
+        return await ancestors.read(inode, base.attributes.data_version)
+
+    async def _create_ours(self, git: int, name: Name, value: bytes, *, is_conflict: bool) -> None:
+        """Create a reference at the end of the log, behind the objects that it needs."""
+        like, directory = self._tree.tables.inodes.require(git), git
+        owner = like.uid, like.gid
+        for part in name[:-1]:
+            found = self._tree.find(directory, part)
+            if not found:
+                reply = await self._servers.call(MakeDirectory(directory, part, like.mode, *owner))
+                found = reply.attributes.inode
+            directory = found
+        last = self._places.conflict_name(directory, name[-1], 1) if is_conflict else name[-1]
+        attempt = 1
+        while is_conflict and (inode := self._tree.find(directory, last)):
+            if await self._read_ours(inode) == value:
+                return  # an interrupted reintegration has created it
+            attempt += 1
+            last = self._places.conflict_name(directory, name[-1], attempt)
+        create = Create(directory, last, Kind.FILE, like.mode & 0o666, *owner, 0, True, False)
+        made = (await self._servers.call(create)).attributes
+        container = self._containers.make(made.inode, made.data_version)
+        try:
+            container.put(0, [value])
+            origin = Origin(made.data_version, 0)
+            stored = self._servers.store(made.inode, len(value), len(value), None, origin)
+            assert stored is not None, "the log is not empty"
+            self._containers.settle(
+                container, stored.attributes.data_version, checksum_of_all(value)
+            )
+            self._containers.prefer(container)
+        finally:
+            self._containers.leave(container)
+        self._servers.corrected([directory])
+        if is_conflict:
+            path, ours = self._places.path(directory, name[-1]), self._places.path(directory, last)
+            self._places.report(Why.UPDATE_UPDATE, path, "others have changed it as well", ours)
+
+    # --- the servers
+
+    async def _lookup(self, git: int, name: Name) -> Attributes | None:
+        found = await self._remote.lookup(self._numbers.there(git), name[0])
+        for part in name[1:]:
+            found = found and await self._remote.lookup(found.inode, part)
+        return found
+
+    async def _read_theirs(self, there: Attributes | None) -> bytes:
+        if there is None or there.kind is not Kind.FILE or not there.size:
+            return b""
+        file = self._core.files.get(there)
+        return b"".join(await self._core.reader.fetch(file, 0, min(there.size, READ_MAX_BYTES)))
+
+    async def _create_theirs(self, git: int, name: Name, value: bytes) -> None:
+        """Give a packed reference on the servers a file of its own."""
+        like, meta = self._tree.tables.inodes.require(git), self._core.meta
+        directory, owner = self._numbers.there(git), (like.uid, like.gid)
+        for part in name[:-1]:
+            found = await self._remote.lookup(directory, part)
+            if found is None:
+                found = (
+                    await meta.call(MakeDirectory(directory, part, like.mode, *owner))
+                ).attributes
+            directory = found.inode
+        request = CreateUnnamed(directory, like.mode & 0o666, *owner, 0, linkable=True)
+        made = (await meta.call(request)).attributes
+        file = self._core.open_files.open_made(made)
+        try:
+            await meta.call(Publish(made.inode, 0, len(value), None, 0), [value])
+            await meta.call(Link(made.inode, directory, name[-1]))
+        except TideError as error:
+            if error.code is not Code.EXISTS:  # else Git has just created it
+                raise
+        finally:
+            self._core.open_files.released(file)

@@ -1,0 +1,271 @@
+"""Decides what becomes of saves and file sets (`groups.py`).
+
+| group | on the servers | outcome |
+|---|---|---|
+| save | unchanged | in an ordinary batch; as a group if that cannot be all or nothing |
+| save | the file was moved | the moved file gets the new contents |
+| save | any other change | the rules for single changes keep both versions |
+| file set | unchanged | as a group |
+| file set | any file changed | two sets: this machine's gets a conflict name |
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from itertools import count
+
+import trio
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import Publish
+from ..disconnected.conflicts import Kind as Why
+from ..disconnected.file_sets import FileSet
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..disconnected.logged import Place, place_freed_by, places_of, request_of
+from ..disconnected.records import LoggedChange
+from .batch import Item, Unit
+from .git_refs import GitReferences
+from .group_sender import Found, GroupSender, Plan
+from .groups import Group, group_at, is_simple, save_of
+from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, ROOM_PATIENCE_S
+from .places import Places
+from .questions import Questions
+from .remote import UNREACHABLE
+from .withdrawals import Withdrawals
+
+log = logging.getLogger(__name__)
+
+
+class GroupRules:
+    """The rules, for one session."""
+
+    def __init__(
+        self,
+        local: Local,
+        numbers: Numbers,
+        questions: Questions,
+        places: Places,
+        sender: GroupSender,
+        withdrawals: Withdrawals,
+        git: GitReferences,
+    ) -> None:
+        self._git = git
+        self._log, self._tree = local.log, local.tree
+        self._numbers = numbers
+        self._questions = questions
+        self._places = places
+        self._sender = sender
+        self._withdrawals = withdrawals
+        self._waits_for_space = ROOM_PATIENCE_S
+        self._alone: set[int] = set()
+        """Changes of groups that go by the rules for single changes."""
+
+    # --- ordinary batches
+
+    def set_of(self, change: LoggedChange) -> FileSet | None:
+        """The set of which a change is a part."""
+        request = request_of(change)
+        places = places_of(request)
+        if isinstance(request, Publish):
+            places = [self._tree.place(request.inode) or (0, b"")]
+        return next(filter(None, map(self._log.sets.of, places)), None)
+
+    def is_ordinary(self, number: int, change: LoggedChange) -> bool:
+        """Whether a change may be in an ordinary batch, as far as sets are concerned."""
+        if self._git.at_risk(change):
+            return False
+        return number in self._alone or self.set_of(change) is None
+
+    async def whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
+        """The longest beginning of a run in which no save can fail half-way. ``now``: the files
+        that the run replaces, on the servers."""
+        saves = [
+            (at, item, save)
+            for at, unit in enumerate(units)
+            if (item := unit[0]).number not in self._alone
+            and (save := save_of(self._log, self._tree, item.change, item.request))
+        ]
+        homes = {self._numbers.there(place[0]) for *_, save in saves for place in save.replaced}
+        limited = await self._questions.limited(homes)
+        position = {item.number: at for at, unit in enumerate(units) for item in unit}
+        end = len(units)
+        for at, item, save in reversed(saves):
+            is_limited = any(self._numbers.there(place[0]) in limited for place in save.replaced)
+            is_split = any(position.get(number, end) >= end for number in save.changes)
+            if is_limited or (is_split and _frees_name(item)) or await self._is_moved(save, now):
+                end = min(end, at)
+        return units[:end]
+
+    async def _is_moved(self, save: Group, now: Mapping[int, Attributes]) -> bool:
+        """Whether others have taken the name from a file that was saved."""
+        for directory, name in save.replaced:
+            old = save.before[directory, name]
+            base, there = self._log.base(old), now.get(old)
+            is_same = base and there and there.change == base.attributes.change
+            if not is_same and not await self._questions.lookup(
+                self._numbers.there(directory), name
+            ):
+                return True
+        return False
+
+    # --- the first change of the log
+
+    async def send_first(self) -> bool:
+        """Deal with the group of the first change; False: the change is to be sent alone."""
+        number, change = next(self._log.all())
+        self._places.now_ns = change.time_ns
+        if git := self._git.at_risk(change):
+            await self._git.protect(git)
+            return True
+        if number in self._alone:
+            return False
+        files = self.set_of(change)
+        if files is not None:
+            return await self._attempt(lambda: self._set_group(files), files)
+        request = request_of(change)
+        return await self._attempt(lambda: save_of(self._log, self._tree, change, request), None)
+
+    async def _attempt(self, find: Callable[[], Group | None], files: FileSet | None) -> bool:
+        attempts = 0
+        while (group := find()) is not None and group.changes:
+            self._log.hand_out(group.changes)
+            try:
+                if attempts < ATTEMPTS_MAX and await self._send(group, files):
+                    return True
+                self._alone.update(group.changes)
+                return False
+            except TideError as error:
+                if error.code in UNREACHABLE:
+                    raise
+                if error.code in OUTDATED:
+                    attempts += 1
+                    pause_s = PAUSE_MS / 1000 * 2 ** min(attempts, 8)
+                elif error.code is Code.NO_SPACE and self._waits_for_space:
+                    self._waits_for_space, pause_s = self._waits_for_space - 1, 1
+                else:
+                    found = await self._sender.look(list(group.after))
+                    await self._withdrawals.refuse(group, found, error)
+                    return True
+            finally:
+                if self._log.sending is None:
+                    self._log.sent()
+            await trio.sleep(pause_s)
+        return bool(attempts)
+
+    def _send(self, group: Group, files: FileSet | None) -> Awaitable[bool]:
+        return self._send_save(group) if files is None else self._send_set(group, files)
+
+    def _has_homes(self, group: Group) -> bool:
+        """Whether the servers know all directories of a group."""
+        return not any(self._numbers.is_only_here(directory) for directory, _ in group.after)
+
+    # --- saves
+
+    async def _send_save(self, group: Group) -> bool:
+        if not self._has_homes(group):
+            return False
+        used = [place for place in group.after if group.before[place] or group.after[place]]
+        found = await self._sender.look(used)
+        changed = [
+            one for one in used if not self._sender.is_unchanged(group.before[one], found[one])
+        ]
+        if changed:
+            return changed == group.replaced[:1] and await self._follow(group, found, changed[0])
+        plan = self._sender.plan(group, found)
+        return self._sender.is_possible(plan) and await self._sender.send(plan, {})
+
+    async def _follow(self, group: Group, found: Found, place: Place) -> bool:
+        """If others have moved the file that was saved, treat the save like a write in place. A
+        backup that the save has left, under the file's name with a suffix, becomes a new file."""
+        old, new = group.before[place], group.after[place]
+        backups = [one for one, inode in group.after.items() if inode == old]
+        if found[place] is not None or any(not one[1].startswith(place[1]) for one in backups):
+            return False
+        there, base = self._numbers.there(old), self._log.base(old)
+        now = (await self._questions.attributes({there: old})).get(old)
+        if now is None or base is None or now.links < max(1, base.attributes.links):
+            return False  # the name was removed
+        plan = self._sender.plan(group, found)
+        linked = plan.linked | ({old} if backups else set())
+        if self._sender.is_unchanged(old, now):
+            plan = Plan(group, found, {**plan.targets, new: now}, linked - {new})
+            return self._sender.is_possible(plan) and await self._sender.send(plan, {})
+        plan = plan._replace(linked=linked)
+        if not self._sender.is_possible(plan):
+            return False
+        path = self._places.path(*place)
+        self._places.report(Why.UPDATE_UPDATE, path, "others have moved and changed it", path)
+        return await self._sender.send(plan, {})
+
+    # --- file sets
+
+    def _set_group(self, files: FileSet) -> Group | None:
+        group = group_at(self._log, self._tree, files.places)
+        assert group is not None, "it has no limit"
+        inodes = {*group.before.values(), *group.after.values(), *group.created}
+        known = [one for one in map(self._tree.inode, inodes) if one is not None]
+        return group if all(one.kind is Kind.FILE for one in known) else None
+
+    async def _send_set(self, group: Group, files: FileSet) -> bool:
+        async with self._sender.copies(group) as copies:
+            found = await self._sender.look(list(group.after))
+            if self._differs(group, files, found):
+                return await self._fork(group, files, found)
+            if not (is_simple(group, self._tree) and self._has_homes(group)):
+                return False
+            plan = self._sender.plan(group, found)
+            plan = plan._replace(targets={i: now for i, now in plan.targets.items() if i in copies})
+            return self._sender.is_possible(plan) and await self._sender.send(plan, copies)
+
+    def _differs(self, group: Group, files: FileSet, found: Found) -> bool:
+        """Whether others have changed a set. A companion that both sides have removed is no
+        difference."""
+        for place, inode in group.before.items():
+            is_removed = found[place] is None and inode not in group.after.values()
+            if is_removed and place != files.main:
+                continue
+            if not self._sender.is_unchanged(inode, found[place]):
+                return True
+        return False
+
+    async def check_open(self, files: FileSet, now_ns: int) -> None:
+        """A program has a set open that others may have changed. Its next write would mix the two
+        versions, so the set is forked at once."""
+        group = self._set_group(files)
+        if group is None or not self._has_homes(group):
+            return
+        self._places.now_ns = now_ns
+        found = await self._sender.look(list(group.after))
+        if self._differs(group, files, found):
+            await self._fork(group, files, found)
+
+    async def _fork(self, group: Group, files: FileSet, found: Found) -> bool:
+        """False: neither side has a companion, so the main file is an ordinary file."""
+        if not any(group.before[one] or group.after[one] or found[one] for one in files.companions):
+            return False
+        name = files.name
+        if any(found[place] for place in files.places):
+            name = await self._free_name(files)
+        newest = self._set_group(files)  # programs have gone on meanwhile
+        if newest is not None:
+            self._withdrawals.fork(files, newest, found, name)
+        return newest is not None
+
+    async def _free_name(self, files: FileSet) -> bytes:
+        """A conflict name that is free with every suffix."""
+        for attempt in count(1):
+            name = self._places.conflict_name(*files.main, attempt, max(map(len, files.suffixes)))
+            places = files._replace(name=name).places
+            is_used = any(self._tree.find(*one) or self._log.trails.at(one) for one in places)
+            if not is_used and not any((await self._sender.look(places)).values()):
+                return name
+        raise AssertionError("there is always a next name")
+
+
+def _frees_name(item: Item) -> bool:
+    """Whether a save begins by taking the name from the old file. One that begins with a temporary
+    file may be split anywhere."""
+    return place_freed_by(item.request) is not None

@@ -1,0 +1,286 @@
+"""Applies a group (`groups.py`) on the servers, all of it or nothing.
+
+1. The contents of each new or changed file are written to a file without a name. A quota or a full
+   cluster refuses the group at this step, before any name has changed.
+2. The directories and files are claimed, and compared once more.
+3. One batch, which is one entry of the metaservers' log, links, moves, removes and publishes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, was_only_marked
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    CreateUnnamed,
+    Link,
+    Publish,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    Unlink,
+)
+from ...vfs.core import Core
+from ...wholefile.container import Container, exactly, pieces
+from ...wholefile.store import Containers
+from ...wholefile.transfer import Transfers
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..disconnected.logged import Place, request_of
+from ..disconnected.records import LOCAL_VERSIONS, SentGroup
+from .attributes import may_still_write
+from .batch import Batches
+from .claims import Claims
+from .files import copy_xattrs
+from .groups import Group, moves
+from .places import Places
+from .questions import each
+from .remote import Remote
+from .upload import Uploads
+
+Found = dict[Place, Attributes | None]
+"""What has each name on the servers."""
+
+
+class Plan(NamedTuple):
+    """How a group is applied. ``found``: the names on the servers, as they must stay until then.
+    ``targets``: for each inode of this machine, the file on the servers that gets its contents in
+    place. ``linked``: the inodes that become new files."""
+
+    group: Group
+    found: Found
+    targets: dict[int, Attributes]
+    linked: set[int]
+
+
+class GroupSender:
+    """Sends groups in one session."""
+
+    def __init__(
+        self,
+        core: Core,
+        claims: Claims,
+        batches: Batches,
+        places: Places,
+        containers: Containers,
+        local: Local,
+        numbers: Numbers,
+    ) -> None:
+        self._core = core
+        self._claims = claims
+        self._batches = batches
+        self._places = places
+        self._containers = containers
+        self._log, self._tree = local.log, local.tree
+        self._numbers = numbers
+        self._remote = Remote(core.meta, numbers)
+        self._uploads = Uploads(core, containers, local.log)
+        self._transfers = Transfers(core)
+
+    # --- comparing
+
+    async def look(self, places: list[Place]) -> Found:
+        """Look up names on the servers."""
+        found: Found = dict.fromkeys(places)
+
+        async def look(place: Place) -> None:
+            found[place] = await self._remote.lookup(self._numbers.there(place[0]), place[1])
+
+        await each(look, places)
+        return found
+
+    def base(self, inode: int) -> Attributes | None:
+        """The version of a file on the servers that this machine has worked with."""
+        base, known = self._log.base(inode), self._tree.inode(inode)
+        if base is not None or known is None:
+            return None if base is None else base.attributes
+        version = self._containers.version_held(inode)
+        is_older = 0 < version < known.data_version <= LOCAL_VERSIONS
+        return replace(known.attributes(), data_version=version if is_older else known.data_version)
+
+    def is_unchanged(self, inode: int, now: Attributes | None) -> bool:
+        """Whether ``now`` is this inode with the contents of its base; for 0, whether it is
+        nothing."""
+        if not inode or now is None:
+            return not inode and now is None
+        base = self.base(inode)
+        if base is None or now.inode != self._numbers.there(inode):
+            return False
+        return now.data_version == base.data_version or was_only_marked(base, now)
+
+    def plan(self, group: Group, found: Found) -> Plan:
+        """The plan for a group whose names are unchanged on the servers."""
+        old = {inode: found[place] for place, inode in group.before.items() if inode}
+        targets = {
+            inode: now
+            for inode, now in old.items()
+            if now is not None and inode in group.after.values() and self._is_written(inode)
+        }
+        return Plan(group, found, targets, group.created & set(group.after.values()))
+
+    def _is_written(self, inode: int) -> bool:
+        return self._log.stores(inode) or bool(self._containers.changed(inode))
+
+    def is_possible(self, plan: Plan) -> bool:
+        """Whether the contents are in the cache, nobody has revoked the permission to write, and
+        no file would lose its last name that has another name on this machine."""
+        for place, inode in plan.group.before.items():
+            known, now = self._tree.inode(inode), plan.found.get(place)
+            is_removed = (
+                now is not None and now.links == 1 and inode not in plan.group.after.values()
+            )
+            if is_removed and known is not None and known.links:
+                return False
+        for inode in (*plan.targets, *plan.linked):
+            known = self._tree.inode(inode)
+            if known is None or (known.size and not self._uploads.has(inode)):
+                return False
+        bases = ((self.base(inode), now) for inode, now in plan.targets.items())
+        return all(base is None or may_still_write(base, now) for base, now in bases)
+
+    # --- sending
+
+    @asynccontextmanager
+    async def copies(self, group: Group) -> AsyncIterator[dict[int, Container]]:
+        """Copies of the written files of a group, all of one instant: the caller has not yielded
+        since it has made the group. LAYOUT_CHANGED: one of the files is being published."""
+        inodes = [one for one in group.after.values() if one and self._is_written(one)]
+        found = [one for one in map(self._containers.newest, inodes) if one is not None]
+        if any(one.still.locked() for one in found):
+            raise TideError(Code.LAYOUT_CHANGED, "a file of the group is busy")
+        copies: dict[int, Container] = {}
+        for container in found:
+            container.still.acquire_nowait()
+            self._containers.enter(container)
+        try:
+            try:
+                for container in found:
+                    copies[container.inode] = copy = self._containers.make(container.inode, 0)
+                    await self._copy(container, copy)
+            finally:
+                for container in found:
+                    container.still.release()
+                    self._containers.leave(container)
+            yield copies
+        finally:
+            for copy in copies.values():
+                self._containers.drop(copy)
+
+    async def _copy(self, container: Container, copy: Container) -> None:
+        is_sound = container.changed or container.verified
+        if not (is_sound or await self._containers.verify(container)):
+            raise TideError(Code.CORRUPT, "the bytes on this machine")
+        for start, end in pieces(list(container.data)):
+            copy.put(start, [await exactly(container, start, end)])
+        copy.resize(container.size)
+
+    async def send(self, plan: Plan, copies: Mapping[int, Container]) -> bool:
+        """Apply a group whose changes are handed out; whether the servers have accepted it.
+        ``copies``: contents that stand in for the newest ones. LAYOUT_CHANGED: the plan is out of
+        date."""
+        group = plan.group
+        homes = {one: await self._places.home(one) for one in {place[0] for place in group.after}}
+        place_of = {inode: place for place, inode in group.after.items() if inode}
+        async with AsyncExitStack() as stack:
+            staged: dict[int, Attributes] = {}
+            for inode in (*plan.linked, *plan.targets):
+                now = plan.targets.get(inode)
+                request = self._unnamed(plan, inode, homes[place_of[inode][0]], now)
+                staging = self._staged(inode, request, copies.get(inode))
+                staged[inode] = await stack.enter_async_context(staging)
+                if now is None:
+                    await copy_xattrs(self._core.meta, self._tree, inode, staged[inode].inode)
+            requests, effect = self._batch(plan, homes, staged)
+            used = [*plan.found.values(), *plan.targets.values(), *staged.values()]
+            async with self._claims.on({*homes.values(), *(one.inode for one in used if one)}):
+                if _versions(await self.look(list(plan.found))) != _versions(plan.found):
+                    raise TideError(Code.LAYOUT_CHANGED, "others have changed a file of the group")
+                return await self._batches.send_group(group.changes, requests, effect)
+
+    def _unnamed(self, plan: Plan, inode: int, home: int, now: Attributes | None) -> CreateUnnamed:
+        """The staging file. Its bytes count for the owner of the file that gets them."""
+        known = self._tree.inode(inode)
+        if known is None:
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed")
+        if now is not None:
+            return CreateUnnamed(home, 0o600, now.uid, now.gid, 0, linkable=False)
+        made = (request_of(one) for one in plan.group.changes.values() if one.made == inode)
+        owner: Any = next((one for one in made if isinstance(one, Create)), known)
+        return CreateUnnamed(home, known.mode, owner.uid, owner.gid, 0, linkable=True)
+
+    @asynccontextmanager
+    async def _staged(
+        self, inode: int, request: CreateUnnamed, copy: Container | None
+    ) -> AsyncIterator[Attributes]:
+        known = self._tree.tables.inodes.require(inode)
+        if copy is None and (known.size or self._uploads.has(inode)):
+            async with self._uploads.unnamed(inode, request, known.mtime_ns) as staged:
+                yield staged
+            return
+        made = (await self._core.meta.call(request)).attributes
+        file = self._core.open_files.open_made(made)
+        try:
+            if copy is None:
+                reply = await self._core.meta.call(Publish(made.inode, 0, 0, known.mtime_ns, 0))
+            else:
+                copy.mtime_ns = known.mtime_ns
+                reply, _ = await self._transfers.publish(file, copy, sync=True)
+            yield reply.attributes
+        finally:
+            self._core.open_files.released(file)
+
+    def _batch(
+        self, plan: Plan, homes: Mapping[int, int], staged: Mapping[int, Attributes]
+    ) -> tuple[list[Change[Any]], SentGroup]:
+        """The requests, in an order in which each new name is free, and their effect."""
+        group, found = plan.group, plan.found
+        requests: list[Change[Any]] = []
+        names: Counter[int] = Counter()
+        kept = set(group.after.values()) - plan.linked
+        for place, inode in group.before.items():
+            if found.get(place) is not None and inode not in kept:
+                requests.append(Unlink(homes[place[0]], place[1]))
+                names[place[0]] += 1
+        for old, new in moves(group) or ():
+            if found.get(old) is not None:
+                move = homes[old[0]], old[1], homes[new[0]], new[1], RenameFlags.NOREPLACE
+                requests.append(Rename(*move))
+                names.update((old[0], new[0]))
+        files = []
+        for place, inode in group.after.items():
+            there = self._numbers.there(inode)
+            if inode in plan.linked:
+                there = staged[inode].inode
+                atime_ns = self._tree.tables.inodes.require(inode).atime_ns
+                requests.append(SetAttributes(there, atime_ns=atime_ns))
+                requests.append(Link(there, homes[place[0]], place[1]))
+                names[place[0]] += 1
+            elif inode in plan.targets:
+                there = plan.targets[inode].inode
+                requests += self._in_place(inode, plan.targets[inode], staged[inode])
+            elif not inode or group.before[place] == inode:
+                continue
+            files.append((inode, there, *place))
+        return requests, SentGroup(files, list(names.items()))
+
+    def _in_place(self, inode: int, now: Attributes, staged: Attributes) -> list[Change[Any]]:
+        """New contents for a file, which nobody may read by its old permissions."""
+        requests: list[Change[Any]] = [
+            Publish(now.inode, staged.inode, staged.size, staged.mtime_ns, now.data_version)
+        ]
+        known, base = self._tree.inode(inode), self.base(self._numbers.here(now.inode))
+        if known is not None and base is not None and now.mode == base.mode != known.mode:
+            requests.append(SetAttributes(now.inode, mode=known.mode))
+        return requests
+
+
+def _versions(found: Found) -> list[tuple[int, int] | None]:
+    return [(one.inode, one.data_version) if one else None for one in found.values()]

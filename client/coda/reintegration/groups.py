@@ -1,0 +1,148 @@
+"""Groups: logged changes that the servers must apply together or not at all. Pure.
+
+A group is described by its effect: the inode of each name before its first change, and after its
+last one. How a program got from one state to the other makes no difference. There are two kinds:
+
+- A *save* gives the name of a file to a new file.
+- A *file set* (`client/coda/disconnected/file_sets.py`) has all changes of a database and its
+  journals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from ....fs.attributes import Kind
+from ....fs.messages.meta import Change, Create, Link, Publish, Rename
+from ..disconnected.change_log import ChangeLog
+from ..disconnected.logged import Place, place_freed_by, places_of, request_of
+from ..disconnected.records import LoggedChange
+from ..disconnected.tree import Tree
+
+SAVE_CHANGES_MAX = 32
+"""More changes that depend on each other are a reorganisation, and are sent in their order."""
+
+
+class Group(NamedTuple):
+    """``before`` and ``after``: the inode of each name, or 0. ``changes``: those of names and of
+    contents, by number, in order. Changes of attributes are not part of a group."""
+
+    before: dict[Place, int]
+    after: dict[Place, int]
+    changes: dict[int, LoggedChange]
+
+    @property
+    def created(self) -> set[int]:
+        """The inodes that the servers do not have yet."""
+        return {change.made for change in self.changes.values()} - {0}
+
+    @property
+    def replaced(self) -> list[Place]:
+        """The names that pass from a file on the servers to a new file."""
+        created = self.created
+        return [place for place, old in self.before.items() if old and self.after[place] in created]
+
+
+def group_at(log: ChangeLog, tree: Tree, places: Iterable[Place], limit: int = 0) -> Group | None:
+    """All changes that concern these names, the inodes that had them, and their other names. None:
+    there are more than ``limit``."""
+    before: dict[Place, int] = {}
+    after: dict[Place, int] = {}
+    changes: dict[int, LoggedChange] = {}
+    seen, todo = {0}, list(places)
+    while todo:
+        place = todo.pop(0)
+        if place in after:
+            continue
+        numbers = sorted(log.trails.at(place))
+        if limit and len(numbers) + len(changes) > 2 * limit:
+            return None
+        at_place = [log.change(number) for number in numbers]
+        after[place] = tree.find(*place) or 0
+        before[place] = inode_before(log, tree, place)
+        for inode in {after[place], *(one for change in at_place for one in _named(change))} - seen:
+            seen.add(inode)
+            for number in log.trails.of(inode).own:
+                request = request_of(change := log.change(number))
+                if isinstance(request, Publish) or places_of(request):
+                    changes[number] = change
+                    todo += places_of(request)
+        if limit and len(changes) > limit:
+            return None
+    return Group(before, after, dict(sorted(changes.items())))
+
+
+def _named(change: LoggedChange) -> tuple[int, ...]:
+    """The inodes that gain or lose a name."""
+    request = request_of(change)
+    linked = request.inode if isinstance(request, Link) else 0
+    return change.made, change.target, change.displaced, linked
+
+
+def inode_before(log: ChangeLog, tree: Tree, place: Place) -> int:
+    """The inode that has a name before all changes in the log, or 0."""
+    if not log.trails.at(place):
+        return tree.find(*place) or 0
+    change = log.change(min(log.trails.at(place)))
+    request: Any = request_of(change)
+    if isinstance(request, Rename) and place == (request.new_parent, request.new_name):
+        return change.displaced
+    return change.target
+
+
+def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[Any]) -> Group | None:
+    """The save that a change may begin: by freeing the name, by creating the new file, or by
+    linking the old file to the name of its backup."""
+    place = place_freed_by(request)
+    if isinstance(request, Create):
+        place = tree.place(change.made)
+    elif isinstance(request, Link) and (base := log.base(request.inode)) is not None:
+        place = base.parent, base.name
+    if place is None or not tree.find(*place):
+        return None
+    if isinstance(request, Create) and place == (request.parent, request.name):
+        return None
+    group = group_at(log, tree, [place], SAVE_CHANGES_MAX)
+    if group is None or not group.replaced or not is_simple(group, tree):
+        return None
+    requests = map(request_of, group.changes.values())
+    if any(map(log.is_renamed, requests)) or any(one.is_unclear for one in group.changes.values()):
+        return None  # the rules for single changes have begun with it
+    return group
+
+
+def is_simple(group: Group, tree: Tree) -> bool:
+    """Whether a group has only regular files with one name each, and no cycle of renames."""
+    old, new = _places_by_inode(group.before), _places_by_inode(group.after)
+    if old is None or new is None or not new.keys() <= old.keys() | group.created:
+        return False
+    known = [tree.inode(inode) for inode in old.keys() | new.keys()]
+    return all(one and one.kind is Kind.FILE for one in known) and moves(group) is not None
+
+
+def _places_by_inode(names: dict[Place, int]) -> dict[int, Place] | None:
+    """None: an inode has several names."""
+    used = [(inode, place) for place, inode in names.items() if inode]
+    found = dict(used)
+    return found if len(found) == len(used) else None
+
+
+def moves(group: Group) -> list[tuple[Place, Place]] | None:
+    """The renames of a group, in an order in which each new name is free. None: they are a
+    cycle."""
+    new = {inode: place for place, inode in group.after.items() if inode}
+    left = {
+        place: new[inode]
+        for place, inode in group.before.items()
+        if inode in new and new[inode] != place
+    }
+    ordered: list[tuple[Place, Place]] = []
+    while left:
+        free = [(old, place) for old, place in left.items() if place not in left]
+        if not free:
+            return None
+        ordered += free
+        for old, _ in free:
+            del left[old]
+    return ordered

@@ -1,0 +1,65 @@
+"""Compares the files that are open at reconnection with the servers.
+
+Writes reach the offline log at close or fsync. If others have changed or removed the file, the
+writes are logged at once, so that the conflict is known when the mount is connected. Later writes
+are checked when they are published (`client/coda/contents/base_versions.py`).
+"""
+
+from __future__ import annotations
+
+from ...wholefile.store import Containers
+from ..disconnected.file_sets import FileSet
+from ..disconnected.local import Local
+from ..disconnected.servers import DisconnectableServers
+from .group_rules import GroupRules
+from .group_sender import GroupSender
+from .questions import Questions
+
+
+class OpenFileReview:
+    """The review of one mount."""
+
+    def __init__(
+        self, local: Local, servers: DisconnectableServers, containers: Containers
+    ) -> None:
+        self._log, self._tree = local.log, local.tree
+        self._servers = servers
+        self._containers = containers
+        self._reviewed: set[int] = set()
+        self._state = servers.changed
+        """Stands for the state of the connection in which they were reviewed."""
+
+    def pending(self) -> dict[int, FileSet | None]:
+        """The open files that need a review, each with its set if a companion is open."""
+        if not self._servers.emulates:
+            return {}
+        if self._state is not self._servers.changed:
+            self._state, self._reviewed = self._servers.changed, set()
+        pending: dict[int, FileSet | None] = {}
+        for inode in set(self._servers.open_inodes()) - self._reviewed:
+            known, place = self._tree.inode(inode), self._tree.place(inode)
+            if known is None or not known.links or place is None:
+                continue
+            files = self._log.sets.of(place)
+            if files is not None and place != files.main:
+                pending[inode] = files
+            elif self._containers.changed(inode):
+                pending[inode] = None
+        return pending
+
+    async def run(self, questions: Questions, sender: GroupSender, rules: GroupRules) -> None:
+        """Review the pending files. This may add changes to the log."""
+        pending, reviewed = self.pending(), self._reviewed
+        for files in sorted({one for one in pending.values() if one is not None}):
+            await rules.check_open(files, self._servers.clock.wall_ns())
+        numbers, log_writes = self._servers.numbers, self._servers.log_writes
+        written = [one for one in pending if self._containers.changed(one)]
+        now = await questions.attributes({numbers.there(inode): inode for inode in written})
+        for inode in written:
+            there = now.get(inode)
+            is_gone = there is None or not there.links
+            # Writes under a lock would be dropped if another client holds the lock by now.
+            is_safe = sender.is_unchanged(inode, there) and not self._servers.is_locked(inode)
+            if log_writes is not None and (is_gone or not is_safe):
+                await log_writes(inode, appends=is_gone)
+        reviewed.update(pending)

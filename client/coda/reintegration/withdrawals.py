@@ -1,0 +1,144 @@
+"""Takes a group (`groups.py`) out of the offline log when the servers must not apply it.
+
+The files on the servers keep their names, also in this machine's tree. This machine's files become
+a new set under a conflict name, or stay in the cache directory if the servers have refused them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from ....fs.attributes import Kind
+from ....fs.errors import TideError
+from ....fs.messages.meta import Change, Create, Link, Publish
+from ...wholefile.store import Containers
+from ..disconnected.conflicts import Kind as Why
+from ..disconnected.file_sets import FileSet
+from ..disconnected.local import Local
+from ..disconnected.logged import Place, with_request
+from ..disconnected.records import Base, LoggedChange
+from ..disconnected.servers import DisconnectableServers
+from .batch import Settle
+from .group_sender import Found
+from .groups import Group
+from .places import Places
+from .upload import Uploads
+
+
+class Withdrawals:
+    """Rewrites the log and the tree, each time in one commit of the journal."""
+
+    def __init__(
+        self,
+        local: Local,
+        servers: DisconnectableServers,
+        containers: Containers,
+        uploads: Uploads,
+        places: Places,
+        settle: Settle,
+    ) -> None:
+        self._log, self._tree, self._journal = local.log, local.tree, local.journal
+        self._servers, self._numbers = servers, servers.numbers
+        self._containers = containers
+        self._uploads = uploads
+        self._places = places
+        self._settle = settle
+
+    def fork(self, files: FileSet, group: Group, found: Found, name: bytes) -> None:
+        """Both sides have changed a set. This machine's files get ``name`` and its suffixes, and
+        are logged as new files. Programs that have them open go on with them."""
+        copy = files._replace(name=name)
+        new_place = dict(zip(files.places, copy.places, strict=False))
+        ours = {
+            new_place.get(place, place): inode
+            for place, inode in group.after.items()
+            if inode and self._has_contents(inode)
+        }
+        withdrawn = self._with_attributes(group, ours.values())
+        self._log.keep_bases({directory for directory, _ in group.after})
+        for inode in set(ours.values()) - group.created:
+            theirs = self._numbers.there(inode)
+            self._numbers.add(inode, self._log.next_inode())  # a number that no server knows
+            self._numbers.add(self._log.next_inode(), theirs)
+        logged: set[int] = set()
+        for place, inode in ours.items():
+            self._tree.set_name(*place, inode)
+            self._log_again(place, inode, is_link=inode in logged)
+            logged.add(inode)
+        self._log.sets.add(copy)
+        self._report_fork(files, group, found, copy if ours else None)
+        self._withdraw(withdrawn, {place: found.get(place) for place in group.after.keys() - ours})
+
+    def _has_contents(self, inode: int) -> bool:
+        known = self._tree.inode(inode)
+        return known is not None and (not known.size or self._uploads.has(inode))
+
+    def _log_again(self, place: Place, inode: int, *, is_link: bool) -> None:
+        known = self._tree.tables.inodes.require(inode)
+        if is_link:
+            self._append(Link(inode, *place))
+            return
+        create = Create(*place, Kind.FILE, known.mode, known.uid, known.gid, 0, True, False)
+        self._append(create, made=inode)
+        container = self._containers.newest(inode)
+        if container is not None:
+            self._append(Publish(inode, 0, container.size, known.mtime_ns, 0))
+            self._containers.enter(container)  # from now on it must not be evicted
+            self._containers.leave(container)
+            self._containers.may_be_unsynced(inode)
+
+    def _append(self, request: Change[Any], made: int = 0) -> None:
+        change = LoggedChange(request.METHOD, [], self._places.now_ns, made)
+        self._log.append(with_request(change, request))
+
+    def _report_fork(
+        self, files: FileSet, group: Group, found: Found, copy: FileSet | None
+    ) -> None:
+        path = self._places.path(*files.main)
+        if copy is None:
+            detail = "it was removed here, and others have changed it or its journal: it stays"
+            self._places.report(Why.REMOVE_UPDATE, path, detail)
+        elif copy.name == files.name:
+            self._places.report(Why.UPDATE_REMOVE, path, "others have removed it: it stays", path)
+        else:
+            why = Why.UPDATE_UPDATE if group.before[files.main] else Why.NAME_NAME
+            detail = "others have changed it or its journal as well; each version has its journal"
+            self._places.report(why, path, detail, self._places.path(*copy.main))
+
+    async def refuse(self, group: Group, found: Found, error: TideError) -> None:
+        """The servers have refused a group, whose changes are handed out."""
+        written = [
+            (place, inode)
+            for place, inode in group.after.items()
+            if inode in group.created or self._log.stores(inode)
+        ]
+        for place, inode in written or [next(iter(group.after.items()))]:
+            kept = await self._uploads.keep(inode)
+            detail = f"it could not be saved, and the servers keep the earlier version: {error}"
+            self._places.report(Why.REFUSED, self._places.path(*place), detail, kept)
+        self._withdraw(self._with_attributes(group, group.created, only_attributes=True), found)
+
+    def _with_attributes(
+        self, group: Group, inodes: Collection[int], *, only_attributes: bool = False
+    ) -> set[int]:
+        """The changes of a group, and the other changes of these inodes."""
+        own = {number for inode in inodes for number in self._log.trails.of(inode).own}
+        if only_attributes:
+            own = {number for number in own if not self._log.change(number).target}
+        return own | group.changes.keys()
+
+    def _withdraw(self, numbers: Collection[int], found: Mapping[Place, Any]) -> None:
+        """Remove changes from the log, and show the servers' files under the names ``found``."""
+        settled: dict[int, Base | None] = {}
+        for number in sorted(numbers):
+            settled |= self._log.done(number, self._log.change(number))
+        shown = {place: now for place, now in found.items() if not self._log.trails.at(place)}
+        for place in shown:
+            self._tree.set_name(*place, 0)
+        self._settle(settled)
+        for place, now in shown.items():
+            if now is not None:
+                self._tree.others_made(*place, self._numbers.from_servers(now))
+        self._journal.commit()
+        self._servers.corrected(sorted({directory for directory, _ in found}))

@@ -1,0 +1,111 @@
+"""A save is all or nothing, however the editor saves, and follows a rename by others."""
+
+import pytest
+import trio
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.fs.messages.meta import Change
+from tidefs.fs.messages.volumes import Settings, SetVolume
+from tidefs.tests.client.conftest import FakeMeta
+from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
+from tidefs.tests.client.reintegration.test_merge_table import F, G, anew, back_up, play, replace
+
+BACKUP = f"{F}~"
+WAYS = {
+    "in place": lambda data: [("put", F, data)],
+    "replaced": replace,
+    "backed up": back_up,
+    "anew": anew,
+    "backup kept": lambda data: back_up(data)[:2],
+    "backup linked": lambda data: [("link", F, BACKUP), *replace(data)],
+    "twice": lambda data: [*back_up(b"first"), *back_up(data)],
+}
+each_way = pytest.mark.parametrize("way", WAYS)
+
+
+def backup(way):
+    return {BACKUP: b"old"} if way.startswith("backup") else {}
+
+
+@each_way
+@pytest.mark.parametrize("data", [LARGE, LARGE[:3000]], ids=["chunks", "inline"])
+async def test_a_refused_save_changes_nothing(autojump_clock, two, way, data):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, WAYS[way](data))
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+        (conflict,) = anna.conflicts()
+        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, data)
+
+
+@each_way
+async def test_a_save_follows_a_rename(autojump_clock, two, way):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, WAYS[way](b"new"))
+        await bert.move(F, G)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {G: b"new", **backup(way)}
+        assert not anna.conflicts()
+        await anna.put(G, b"NEW")
+        assert await bert.get(G) == b"NEW"
+
+
+@pytest.mark.parametrize("way", ["replaced", "backed up"])
+async def test_a_file_that_was_renamed_and_written_is_in_conflict(autojump_clock, two, way):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, WAYS[way](b"anna"))
+        await bert.move(F, G)
+        await bert.put(G, b"bert")
+        await anna.come_back()
+        assert await bert.tree() == {F: b"anna", G: b"bert"}
+        assert [one.kind for one in anna.conflicts()] == ["update/update"]
+
+
+@each_way
+@pytest.mark.parametrize("quota", [0, 1 << 20])
+async def test_the_name_has_a_whole_version_whenever_the_mount_is_killed(
+    autojump_clock, two, monkeypatch, way, quota
+):
+    """An extended attribute keeps the save out of an ordinary batch."""
+    exchange, left, reached = FakeMeta.exchange, [0], [trio.Event()]
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        reply = await exchange(self, request, payload, session=session)
+        left[0] -= isinstance(request, Change)
+        if isinstance(request, Change) and not left[0]:
+            reached[0].set()
+            await trio.sleep_forever()
+        return reply
+
+    monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+    step, is_met = 0, True
+    while is_met:
+        step += 1
+        async with two() as (anna, bert):
+            anna.cluster.apply(SetVolume(1, Settings(bytes_max=quota)))
+            await anna.put(F, b"old")
+            await anna.leave()
+            await play(anna, WAYS[way](LARGE))
+            await anna.user.set_xattr((b"f.txt",), b"user.a", b"1", 0)
+            left[0], reached[0] = step, trio.Event()
+            anna.servers.connectivity.order = Order.NONE
+            with trio.move_on_after(5):
+                await reached[0].wait()
+            is_met, left[0] = reached[0].is_set(), -1
+            anna.kill()
+            for meta in anna.cluster.metas.values():
+                if meta is not bert.remote:
+                    meta.forget_promises()
+            assert await bert.get(F) in (b"old", LARGE), step
+            await anna.start()
+            await anna.come_back()
+            assert await anna.tree() == await bert.tree() == {F: LARGE, **backup(way)}, step
+            assert await bert.user.get_xattr((b"f.txt",), b"user.a") == b"1"
+            assert not anna.conflicts(), step
+    assert step > 3

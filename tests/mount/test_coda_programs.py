@@ -1,0 +1,263 @@
+"""Real programs change the same files on an offline laptop and in the office.
+
+The program on the laptop is closed at reconnection, or still runs. Afterwards the data of both
+sides can be read, each version passes the program's own check, and a conflict is reported.
+"""
+
+import json
+import os
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing, contextmanager
+
+import pytest
+from tidefs.tests.mount.drivers import needs_fuse
+
+pytestmark = [pytest.mark.mount, needs_fuse]
+
+
+class Sites:
+    """A laptop in mode coda, and a strict mount in the office."""
+
+    def __init__(self, cluster, stage):
+        self.cluster = cluster
+        self.office = cluster.mount("office")
+        self.laptop = cluster.mount("laptop", "--mode", "coda", "-o", f"cache_dir={stage}/cache")
+
+    def leave(self):
+        self.cluster.call("hoard", "add", "--recursive", self.laptop)
+        self.cluster.call("hoard", "walk", self.laptop)
+        self.cluster.call("disconnect", self.laptop)
+
+    def come_back(self):
+        """The paths that are in conflict."""
+        self.cluster.call("reconnect", self.laptop)
+        listed = self.cluster.call("conflicts", "list", self.laptop, "--json").stdout
+        return [one["path"] for one in json.loads(listed)["conflicts"]]
+
+
+@pytest.fixture
+def sites(make_cluster, stage):
+    return Sites(make_cluster(), stage)
+
+
+@contextmanager
+def running(command, directory, **options):
+    """A program that prints a line when it has done its work, and ends with its input."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=directory, **pipes, **options) as process:
+        try:
+            assert process.stdout.readline(), command
+            yield
+        finally:
+            process.stdin.close()
+
+
+def run(stack, command, directory, *, stays, **options):
+    if stays:
+        stack.enter_context(running(command, directory, **options))
+        return
+    with running(command, directory, **options):
+        pass
+
+
+# --- SQLite ---------------------------------------------------------------------------------------
+
+JOURNAL_MODES = ["delete", "truncate", "persist", "memory", "wal", "off"]
+INSERT = """
+import sqlite3, sys
+mode, who, ending = sys.argv[1:]
+db = sqlite3.connect("app.db", isolation_level=None)
+db.execute(f"pragma journal_mode={mode}")
+add = "insert into t values (?, randomblob(8), randomblob(300))"
+db.execute("begin")
+db.executemany(add, [(who,)] * 200)
+db.execute("commit")
+if ending == "in-transaction":
+    db.execute("begin")
+    db.execute(add, ("uncommitted",))
+print(flush=True)
+sys.stdin.read()
+db.close()
+"""
+
+
+def insert(mode, who, ending):
+    return [sys.executable, "-c", INSERT, mode, who, ending]
+
+
+def rows(path):
+    with closing(sqlite3.connect(path)) as db:
+        assert db.execute("pragma integrity_check").fetchall() == [("ok",)], path
+        return dict(db.execute("select who, count(*) from t not indexed group by who"))
+
+
+def test_sqlite(sites):
+    endings = [("closed", "closed"), ("open", "closed"), ("in-transaction", "closed")]
+    endings += [("closed", "open"), ("open", "open")]
+    cases = {f"{mode}-{a}-{b}": (mode, a, b) for mode in JOURNAL_MODES for a, b in endings}
+    for name, (mode, *_) in cases.items():
+        (sites.office / name).mkdir()
+        with closing(sqlite3.connect(sites.office / name / "app.db")) as db:
+            db.execute(f"pragma journal_mode={mode}")
+            db.executescript("create table t(who, n, pad); create index i on t(n);")
+    sites.leave()
+    with ExitStack() as stack:
+        for name, (mode, *ends) in cases.items():
+            for who, ending in zip(("laptop", "office"), ends, strict=True):
+                directory = getattr(sites, who) / name
+                run(stack, insert(mode, who, ending), directory, stays=ending != "closed")
+        sites.come_back()
+    assert sorted(sites.come_back()) == sorted(f"/{name}/app.db" for name in cases)
+    for name in cases:
+        (copy,) = (sites.office / name).glob("app (conflict*).db")
+        assert rows(sites.office / name / "app.db") == {"office": 200}, name
+        assert rows(copy) == {"laptop": 200}, name
+
+
+def test_sqlite_changed_on_one_side(sites):
+    cases = {f"{mode}-{end}": (mode, end) for mode in JOURNAL_MODES for end in ("closed", "open")}
+    for name in cases:
+        (sites.office / name).mkdir()
+        with closing(sqlite3.connect(sites.office / name / "app.db")) as db:
+            db.execute("create table t(who, n, pad)")
+    sites.leave()
+    with ExitStack() as stack:
+        for name, (mode, end) in cases.items():
+            run(stack, insert(mode, "laptop", end), sites.laptop / name, stays=end == "open")
+        sites.come_back()
+    assert sites.come_back() == []
+    sites.cluster.call("umount", sites.laptop)
+    for name in cases:
+        assert rows(sites.office / name / "app.db") == {"laptop": 200}, name
+
+
+# --- editors --------------------------------------------------------------------------------------
+
+
+def vim(settings):
+    def command(who):
+        steps = [f"set swapfile updatecount=200 directory=. backupskip= {settings}", "edit notes"]
+        steps += [f"call setline(1, '{who}')", "write", "silent !echo; cat", "quit"]
+        return ["vim", "-u", "NONE", "-i", "NONE", "-N", "-es", *(f"+{step}" for step in steps)]
+
+    return command
+
+
+def emacs(settings):
+    def command(who):
+        program = f"""(progn (setq backup-enable-predicate (lambda (_) t) {settings})
+            (find-file "notes") (erase-buffer) (insert "{who}\\n") (save-buffer)
+            (insert "unsaved") (do-auto-save) (send-string-to-terminal "\\n")
+            (ignore-errors (read-from-minibuffer "")) (unlock-buffer))"""
+        return ["emacs", "-Q", "--batch", "--eval", program]
+
+    return command
+
+
+EDITORS = {
+    "vim": [vim("backupcopy=no"), vim("backupcopy=yes"), vim("backupcopy=no backup")],
+    "emacs": [emacs(""), emacs("backup-by-copying t"), emacs("file-precious-flag t")],
+}
+
+
+@pytest.mark.parametrize("editor", EDITORS)
+def test_editors(sites, editor):
+    if shutil.which(editor) is None:
+        pytest.skip(f"needs {editor}")
+    cases = {
+        f"{at}-{stays}": (command, stays)
+        for at, command in enumerate(EDITORS[editor])
+        for stays in (False, True)
+    }
+    for name in cases:
+        (sites.office / name).mkdir()
+        (sites.office / name / "notes").write_text("base\n")
+    sites.leave()
+    with ExitStack() as stack:
+        for name, (command, stays) in cases.items():
+            run(stack, command("laptop"), sites.laptop / name, stays=stays)
+            run(stack, command("office"), sites.office / name, stays=False)
+        sites.come_back()
+    listed = sites.come_back()
+    for name in cases:
+        assert f"/{name}/notes" in listed
+        (copy,) = (sites.office / name).glob("notes (conflict*)")
+        assert (sites.office / name / "notes").read_text() == "office\n", name
+        assert copy.read_text() == "laptop\n", name
+
+
+# --- Git ------------------------------------------------------------------------------------------
+
+GIT = {
+    **{f"GIT_{who}_{what}": "a" for who in ("AUTHOR", "COMMITTER") for what in ("NAME", "EMAIL")},
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    "PATH": os.environ["PATH"],
+}
+
+
+def git(directory, *arguments):
+    done = subprocess.run(
+        ["git", *arguments], cwd=directory, env=GIT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, (directory.name, arguments, done.stderr)
+    return done.stdout
+
+
+def commit(directory, who):
+    (directory / who).write_text(f"{who}\n")
+    git(directory, "add", who)
+    git(directory, "commit", "-qm", who)
+
+
+@pytest.mark.parametrize("starts_packed", [False, True])
+def test_git(sites, stage, starts_packed):
+    """Each side commits to the same branch, and may then pack the references."""
+    packers = {"none": (), "laptop": ("laptop",), "office": ("office",)}
+    packers |= {"both": ("laptop", "office"), "open": ()}
+    for name in packers:
+        git(sites.office, "init", "-q", "--template=", "-b", "main", name)
+        commit(sites.office / name, "base")
+        if starts_packed:
+            git(sites.office / name, "gc", "-q")
+    sites.leave()
+    with ExitStack() as stack:
+        for name, packing in packers.items():
+            for who in ("laptop", "office"):
+                directory = getattr(sites, who) / name
+                commit(directory, who)
+                git(directory, "tag", f"of-{who}", "HEAD~")
+                if who in packing:
+                    git(directory, "gc", "-q")
+        waits = {**GIT, "GIT_EDITOR": "echo; cat; false"}
+        (sites.laptop / "open" / "laptop").write_text("more\n")
+        run(stack, ["git", "commit", "-a"], sites.laptop / "open", stays=True, env=waits)
+        sites.come_back()
+    listed = sites.come_back()
+    sites.cluster.call("umount", sites.laptop)
+    for name in packers:
+        directory, clone = sites.office / name, stage / f"clone-{name}"
+        assert f"/{name}/.git/refs/heads/main" in listed
+        git(directory, "gc", "-q")
+        git(directory, "fsck", "--strict")
+        git(stage, "clone", "-q", directory, clone)
+        assert git(clone, "log", "--format=%s").split() == ["office", "base"], name
+        found = git(clone, "log", "--all", "--format=%s").split()
+        assert sorted(found) == ["base", "laptop", "office"], name
+        assert git(clone, "tag").split() == ["of-laptop", "of-office"], name
+
+
+def test_git_packed_by_one_side_and_changed_by_the_other(sites):
+    for name in ("laptop", "office"):
+        git(sites.office, "init", "-q", "--template=", "-b", "main", name)
+        commit(sites.office / name, "base")
+    sites.leave()
+    for name, other in (("laptop", sites.office), ("office", sites.laptop)):
+        commit(getattr(sites, name) / name, name)
+        git(other / name, "gc", "-q")
+    sites.come_back()
+    for name in ("laptop", "office"):
+        git(sites.office / name, "fsck", "--strict")
+        assert git(sites.office / name, "log", "--format=%s").split() == [name, "base"]
