@@ -262,7 +262,15 @@ class _Walks:
     async def _walk(self, hoard: Hoard, fetch: bool) -> None:
         trouble = ""
         try:
-            self._found(await (hoard.walk(self._found) if fetch else hoard.status()))
+            walked = await (hoard.walk if fetch else hoard.status)(self._found)
+            self._found(walked)
+            self.progress = replace(
+                self.progress,
+                checked_ns=walked.check.time_ns,
+                age_ms=hoard.age_ms(walked.check),
+                current=walked.is_current,
+                outdated=walked.check.outdated,
+            )
         except TideError as error:
             trouble = error.detail or str(error)
         except Exception as error:  # the mount goes on

@@ -1,47 +1,76 @@
-"""Containers that nobody has open, in the order in which they are given up when room is needed."""
+"""Containers that nobody has open, in the order in which they are evicted when space is needed."""
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from typing import NamedTuple, Protocol
 
 from .container import Container
 
 
+class Hoarded(Protocol):
+    """The files that must not be evicted."""
+
+    def has(self, inode: int) -> bool:
+        """Whether a file is known to be hoarded."""
+        ...
+
+    def protects(self, container: Container) -> bool:
+        """The slower, current answer for a container that is about to be evicted."""
+        ...
+
+
+class AllOrNone(NamedTuple):
+    """Implements ``Hoarded`` with the same answer for each file."""
+
+    is_hoarded: bool
+
+    def has(self, inode: int) -> bool:
+        return self.is_hoarded
+
+    def protects(self, container: Container) -> bool:
+        return self.is_hoarded
+
+
+NO_HOARD = AllOrNone(is_hoarded=False)
+
+
 class Idle:
-    """The lowest priority comes first, and then the least recently used."""
+    """The least recently used container is evicted first. Hoarded containers are never evicted."""
 
-    def __init__(self) -> None:
-        self._of: dict[int, OrderedDict[Container, None]] = {}
-        """By priority."""
-        self._priority: dict[Container, int] = {}
-        self._priority_of: Callable[[int], int] = lambda inode: 0
-
-    def __len__(self) -> int:
-        return len(self._priority)
+    def __init__(self, hoard: Hoarded) -> None:
+        self.hoard = hoard
+        self._evictable: OrderedDict[Container, None] = OrderedDict()
+        self._hoarded: dict[Container, None] = {}
 
     def __contains__(self, container: Container) -> bool:
-        return container in self._priority
+        return container in self._evictable or container in self._hoarded
 
     def __iter__(self) -> Iterator[Container]:
-        for priority in sorted(self._of):
-            yield from self._of[priority]
+        yield from self._evictable
+        yield from self._hoarded
 
     def add(self, container: Container) -> None:
         """It was used just now."""
         self.discard(container)
-        priority = self._priority[container] = self._priority_of(container.inode)
-        self._of.setdefault(priority, OrderedDict())[container] = None
+        (self._hoarded if self.hoard.has(container.inode) else self._evictable)[container] = None
 
     def discard(self, container: Container) -> None:
         """It is in use, or gone."""
-        priority = self._priority.pop(container, None)
-        if priority is not None:
-            del self._of[priority][container]
-            if not self._of[priority]:
-                del self._of[priority]
+        self._evictable.pop(container, None)
+        self._hoarded.pop(container, None)
 
-    def sort(self, priority_of: Callable[[int], int]) -> None:
-        """From now on files have these priorities."""
-        self._priority_of = priority_of
-        for container, priority in list(self._priority.items()):
-            if priority_of(container.inode) != priority:
-                self.add(container)
+    def victim(self, spared: int = 0) -> Container | None:
+        """The next container to evict, unless it is among the ``spared`` most recently used."""
+        while len(self._evictable) > spared:
+            oldest = next(iter(self._evictable))
+            if not self.hoard.protects(oldest):
+                return oldest
+            del self._evictable[oldest]
+            self._hoarded[oldest] = None
+        return None
+
+    def hoard_changed(self, hoard: Hoarded) -> None:
+        """Containers that have left the hoard count as used just now."""
+        self.hoard = hoard
+        for container in [one for one in self._hoarded if not hoard.has(one.inode)]:
+            self.add(container)

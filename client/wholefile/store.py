@@ -5,10 +5,9 @@
     aside/     changes that were synced and could not be published: for people to look at
     base/      what files had before they were changed without servers, see `ancestors.py`
 
-Containers that are open or changed stay. The others are deleted when there are too many, or too
-many bytes: first those with the lowest priority, and among them the least recently used. A file may
-have several containers, because each open file keeps the version that it has opened. The *newest*
-one is for the next open(2).
+Containers that are open, changed or hoarded stay. The others are deleted when there are too many,
+or too many bytes, the least recently used first. A file may have several containers, because each
+open file keeps the version that it has opened. The *newest* one is for the next open(2).
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ from ...fs.ports.replace_file import replace_file
 from ..coda.contents.ancestors import Ancestor, Ancestors
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container, checksum_of, checksum_read
-from .idle import Idle
+from .idle import NO_HOARD, Hoarded, Idle
 
 log = logging.getLogger(__name__)
 
 COUNT_MAX = 131_072
-"""The limit for containers that nobody has open. Each takes about 1 KB of memory."""
+"""The limit for containers that are neither open nor hoarded. Each takes about 1 KB of memory."""
 
 FORMAT = "TideFS cache 1"
 FOLDER, ASIDE, IDENTITY = "c", "aside", "identity"
@@ -71,9 +70,10 @@ class Containers:
         count_max: int = COUNT_MAX,
         is_pinned: Callable[[int], bool] = lambda inode: False,
         ancestors: Ancestors | None = None,
+        hoard: Hoarded = NO_HOARD,
     ) -> None:
         """``is_pinned``: whether a file must stay here whatever room it takes. ``ancestors``: of a
-        mount that works without servers."""
+        mount that works without servers. ``hoard``: applies until ``hoard_changed``."""
         self.ancestors = ancestors
         self._disk = disk
         self._is_pinned = is_pinned
@@ -82,7 +82,7 @@ class Containers:
         self.bytes = 0
         self._of: dict[int, list[Container]] = {}
         """By inode; the newest is the last."""
-        self._idle = Idle()
+        self._idle = Idle(hoard)
         self._changed: dict[Container, None] = {}
         self._number = 0
         self._unsent: dict[Container, None] = {}
@@ -128,10 +128,12 @@ class Containers:
         self.bytes += new_bytes
         if self.is_cut_off():
             return  # what is deleted cannot be fetched again; see ``is_full``
-        while self._idle and (
-            self.bytes > self.capacity_bytes or len(self._idle) > self._count_max
-        ):
-            self.drop(next(iter(self._idle)))
+        while victim := self._idle.victim(0 if self._is_over_capacity else self._count_max):
+            self.drop(victim)
+
+    @property
+    def _is_over_capacity(self) -> bool:
+        return self.bytes > self.capacity_bytes
 
     def is_full(self, new_bytes: int) -> None:
         if self.is_cut_off():  # what is deleted cannot be fetched again
@@ -141,15 +143,15 @@ class Containers:
 
     def clear(self) -> None:
         """Delete everything that is not needed."""
-        while self._idle:
-            self.drop(next(iter(self._idle)))
+        while victim := self._idle.victim():
+            self.drop(victim)
 
     def make_room(self, new_bytes: int = ROOM_BYTES) -> bool:
         """Delete so many bytes that are not needed, if there are any; whether there were."""
         end = self.bytes - new_bytes
-        existed = bool(self._idle)
-        while self._idle and self.bytes > end:
-            self.drop(next(iter(self._idle)))
+        existed = self._idle.victim() is not None
+        while self.bytes > end and (victim := self._idle.victim()):
+            self.drop(victim)
         return existed or (self.ancestors is not None and self.ancestors.clear())
 
     @property
@@ -215,9 +217,9 @@ class Containers:
                     "the disk of the cache folder is full, and no server can take what is written",
                 )
 
-    def sort(self, priority_of: Callable[[int], int]) -> None:
-        """From now on files have these priorities."""
-        self._idle.sort(priority_of)
+    def hoard_changed(self, hoard: Hoarded) -> None:
+        """From now on these containers are exempt from eviction, and no others."""
+        self._idle.hoard_changed(hoard)
 
     # --- finding
 
@@ -312,6 +314,16 @@ class Containers:
         found.append(container)
         for other in needless:
             self.drop(other, later=self.is_cut_off() or is_only_here(container))
+
+    def use_once(self, container: Container) -> None:
+        """A container has bytes of several versions, for one open(2). It does not replace a hoarded
+        version, which is still needed offline."""
+        self.settle(container, 0, None)
+        newest = self.newest(container.inode)
+        if newest is not None and self._idle.hoard.protects(newest):
+            self._of[container.inode].insert(0, container)
+        else:
+            self.prefer(container)
 
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
         """Keep this as the content of a file at this data version. Zeros follow it up to
@@ -757,13 +769,14 @@ async def open_containers(
     capacity_bytes: int,
     is_pinned: Callable[[int], bool] = lambda inode: False,
     ancestors: Ancestors | None = None,
+    hoard: Hoarded = NO_HOARD,
 ) -> Containers:
     """The containers in the folder, if they are of this cluster; otherwise the folder is
     initialized."""
     identity = f"{FORMAT}\n{cluster}\n".encode()
     if await _read(disk, IDENTITY) != identity:
         await _begin(disk, identity)
-    containers = Containers(disk, capacity_bytes, is_pinned=is_pinned, ancestors=ancestors)
+    containers = Containers(disk, capacity_bytes, COUNT_MAX, is_pinned, ancestors, hoard)
     containers.find_all()
     return containers
 

@@ -18,6 +18,7 @@ from ...fs.messages.mount import (
     Walk,
 )
 from ...fs.process.quantities import format_size
+from ..admin.connection_words import duration
 from ..admin.mount_call import mount_of
 from ..admin.mount_client import MountClient, with_mount
 from ..console import count, say, table
@@ -50,7 +51,7 @@ def hoard() -> None:
     type=int,
     default=PRIORITY_DEFAULT,
     show_default=True,
-    help="What has a higher one is fetched first, and kept longer.",
+    help="A higher one is fetched first, and preferred if the cache is too small for all.",
 )
 def add(path: str, recursive: bool, priority: int) -> None:
     """Keep PATH, which is in a mount, on this machine. It need not exist yet."""
@@ -125,7 +126,10 @@ def walk(mount_point: str, as_json: bool) -> None:
 @_as_json
 def status(mount_point: str, as_json: bool) -> None:
     """Show what would be missing if no server answered from now on. The exit code is 1 if something
-    would."""
+    would.
+
+    A connected mount compares with the servers. Any other says when it last did.
+    """
     _finish(mount_point, fetch=False, as_json=as_json)
 
 
@@ -145,6 +149,7 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
             size = format_size(found.fetched_bytes)
             click.echo(f"{count(found.fetched, 'file')} fetched ({size})")
         click.echo("\n".join(_lines(found, missing)))
+        click.echo(_freshness(found, mount_point))
         if missing and not fetch:
             click.echo(f"fetch them with: tidefs hoard walk {mount_point}")
     click.get_current_context().exit(Exit.WRONG if missing else Exit.OK)
@@ -158,13 +163,32 @@ async def _walk(mount: MountClient, *, fetch: bool) -> tuple[Walk, list[str]]:
         polls += 1
         if polls % REPORT_EACH == 0:
             size = format_size(found.fetched_bytes)
-            say(f"{count(found.fetched, 'file')} fetched so far ({size}) ...")
+            fetched = f"{count(found.fetched, 'file')} fetched so far ({size})"
+            say(f"{fetched} ..." if fetch else f"{found.objects:,} checked so far ...")
     missing: list[str] = []
     while True:
         part = await mount.ask(ListMissing(len(missing)))
         missing += part.paths
         if part.end:
             return found, missing
+
+
+def _freshness(found: Walk, mount_point: str) -> str:
+    """How old the knowledge is on which the result rests."""
+    if found.current:
+        return "compared with the servers just now"
+    if found.checked_ns is None:
+        return (
+            "the mount runs an older release, which does not say when it compared with the servers;"
+            f" only tidefs hoard walk {mount_point} makes it compare"
+        )
+    if not found.checked_ns:
+        return "this list was not compared with the servers yet: changes by others may be missing"
+    when = "at an unknown time (the clock was set back)"
+    if found.age_ms is not None:
+        when = f"{duration(found.age_ms)} ago"
+    older = f"; {count(found.outdated, 'file')} had a newer version then" if found.outdated else ""
+    return f"last compared with the servers {when}{older}: later changes by others may be missing"
 
 
 def _lines(found: Walk, missing: list[str]) -> list[str]:

@@ -162,11 +162,20 @@ class Walk(Message):
     running: bool
     trouble: str = ""
     """Why it ended before it had seen everything."""
+    checked_ns: int | None = None
+    """When the hoard was last compared with the servers; 0: not since a path was added to the list.
+    None: the walk is running, or the mount is of release 0.2, which does not record the time."""
+    age_ms: int | None = None
+    """The time since then; None: it is not known."""
+    current: bool = False
+    """Whether this walk made that comparison."""
+    outdated: int = 0
+    """How many files that comparison left cached in an older version."""
 
 
 @method(0x0523)
 class StartWalk(Request[Walk]):
-    """Begin a walk, unless one is running. ``fetch``: get what is missing; else only look."""
+    """Begin a walk, unless one is running. ``fetch``: get what is missing; else only compare."""
 
     fetch: bool
 

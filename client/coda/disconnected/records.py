@@ -22,6 +22,7 @@ that are empty in a client:
 | ``W`` inode            | something of it should be asked for; whether that is its names    |
 | ``X`` inode            | its ``change`` when all its extended attributes were known        |
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
+| 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -47,6 +48,7 @@ SETTINGS = b"S"
 WANTED = b"W"
 XATTRS = b"X"
 FILE_SET = b"\xe0"
+HOARD_CHECK = b"\xee"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
@@ -111,6 +113,14 @@ class HoardEntry(msgspec.Struct, array_like=True, frozen=True):
     path: str
     priority: int
     recursive: bool
+
+
+class HoardCheck(msgspec.Struct, array_like=True, frozen=True):
+    """A comparison of the whole hoard with the servers. ``time_ns``: when it began, by the wall
+    clock; 0: there was none. ``outdated``: how many files were left cached in an older version."""
+
+    time_ns: int = 0
+    outdated: int = 0
 
 
 class NewFile(msgspec.Struct, array_like=True, frozen=True):

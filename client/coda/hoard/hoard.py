@@ -2,6 +2,10 @@
 
 Kistler and Satyanarayanan (1992, section 4.3) have a list of paths with priorities, and a *hoard
 walk* (`walk.py`), which regularly fetches what is missing or out of date.
+
+What a walk finds within the hoard's share of the cache (`members.py`) is never evicted, not even on
+a full disk. Only a later, complete walk ends that protection. Priorities decide which files get the
+share.
 """
 
 from __future__ import annotations
@@ -12,17 +16,21 @@ from collections.abc import Callable
 
 import trio
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS
 from ...vfs.vfs import Vfs
+from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ..disconnected import records
 from ..disconnected.connectivity import State
 from ..disconnected.local import Local
-from ..disconnected.records import HoardEntry
+from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
+from ..disconnected.tree import decoded
 from .cached_versions import CachedVersions
+from .entries import hoard_entries, put_hoard_entries
+from .members import Members
 from .refresh import Refresher
 from .used_inodes import UsedInodes
 from .walk import Walk, Walked
@@ -39,7 +47,7 @@ def _untold(walked: Walked) -> None:
 
 
 class Hoard:
-    """The list of a mount, and its walks."""
+    """The list of a mount, and its walks. Implements ``Hoarded``."""
 
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers, vfs: Vfs
@@ -49,8 +57,11 @@ class Hoard:
         self._servers = servers
         self._containers = containers
         self.refresher = Refresher(servers, local.tree, vfs)
-        self.priorities: dict[int, int] = {}
-        """Of all inodes that the last walk has found."""
+        self._members: Members | None = None
+        """What the last complete walk has found; None before the first one."""
+        self._unfinished: Members | None = None
+        """What a later walk has found, which is running or was interrupted."""
+        self._list_changed = trio.Event()
         self._walking = trio.Lock()
         self._changed = trio.Event()
 
@@ -64,6 +75,8 @@ class Hoard:
             )
         path = _normal(path)
         others = [entry for entry in self.all() if entry.path != path]
+        if all(entry.path != path or entry.recursive < recursive for entry in self.all()):
+            self._journal.delete(records.HOARD_CHECK)  # it did not cover the new paths
         self._put([*others, HoardEntry(path, priority, recursive)])
 
     def remove(self, path: str) -> bool:
@@ -75,19 +88,45 @@ class Hoard:
 
     def all(self) -> list[HoardEntry]:
         """The list, the highest priority first."""
-        packed = self._journal.get(records.HOARDED)
-        entries = [] if packed is None else unpack(packed)
-        return [
-            HoardEntry(os.fsdecode(path), priority, recursive)
-            for path, priority, recursive, *_ in entries
-        ]
+        return hoard_entries(self._journal)
 
     def _put(self, entries: list[HoardEntry]) -> None:
-        entries.sort(key=lambda entry: (-entry.priority, entry.path))
-        packed = pack([(os.fsencode(one.path), one.priority, one.recursive) for one in entries])
-        self._journal.put(records.HOARDED, packed)
-        self._journal.commit()
+        put_hoard_entries(self._journal, entries)
         self._changed.set()
+        self._list_changed.set()
+        self._journal.commit()
+
+    # --- members
+
+    def has(self, inode: int) -> bool:
+        """Whether a walk has found an inode, or the first walk may still find it."""
+        if self._members is None or inode in self._members.inodes:
+            return True
+        return self._unfinished is not None and inode in self._unfinished.inodes
+
+    def protects(self, container: Container) -> bool:
+        """Whether a container must not be evicted."""
+        members = self._members
+        return members is None or self.has(container.inode) or members.admits(container)
+
+    def _adopt(self, walk: Walk) -> None:
+        """A walk is complete: files that it has not found can be evicted."""
+        self._members, self._unfinished = walk.members, None
+        self._containers.hoard_changed(self)
+
+    async def _find_members(self) -> None:
+        """Apply the list to the known tree, without the servers."""
+        async with self._walking:
+            walk = self._new_walk(None, _untold)
+            await walk.run(self.all())
+            self._adopt(walk)
+
+    async def _follow_list(self) -> None:
+        """Changes of the list take effect at once, also offline."""
+        while True:
+            await self._list_changed.wait()
+            self._list_changed = trio.Event()
+            await self._find_members()
 
     # --- walks
 
@@ -96,19 +135,53 @@ class Hoard:
         this machine does not work with its servers."""
         async with self._walking:
             self._check_connected()
-            walk = self._new_walk(self.refresher, told)
-            walked = await walk.run(self.all())
-            self._check_connected()  # else most of it has failed for that
-            self._prefer(walk)
+            walk = self._new_walk(self.refresher, told, fetches=True)
+            self._unfinished = walk.members
+            try:
+                walked = await self._compare(walk)
+                self._check_connected()  # else most of it has failed for that
+            except BaseException:
+                self._list_changed.set()  # what was fetched until now becomes a member
+                raise
+            self._adopt(walk)
             return walked
 
-    def has(self, inode: int) -> bool:
-        """Whether the last walk has found an inode."""
-        return inode in self.priorities
+    async def status(self, told: Callable[[Walked], None] = _untold) -> Walked:
+        """What would be missing if no server answered from now on. A connected mount compares names
+        and versions with the servers, but fetches no file."""
+        if self._servers.state is State.CONNECTED:
+            walked = await self._compare(self._new_walk(self.refresher, told))
+            if walked.missing:
+                self._changed.set()
+            if not self._servers.emulates:
+                return walked
+        walked = await self._new_walk(None, told).run(self.all())
+        return walked._replace(check=self._last_check())
 
-    async def status(self) -> Walked:
-        """What would be missing if no server answered from now on. Fetches nothing."""
-        return await self._new_walk(None, _untold).run(self.all())
+    async def _compare(self, walk: Walk) -> Walked:
+        """Run a walk that asks the servers, and record its time if they have answered it all."""
+        began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
+        await self.refresher.catch_up()
+        entries = self.all()
+        walked = await walk.run(entries)
+        if not walk.has_compared or state_changed.is_set() or entries != self.all():
+            return walked._replace(check=self._last_check())
+        check = HoardCheck(began_ns, walk.outdated)
+        self._journal.put(records.HOARD_CHECK, pack(check))
+        try:
+            self._journal.commit()
+        except TideError as error:  # the next commit has it, too
+            log.warning("the time of the hoard walk is not stored yet: %s", error)
+        return walked._replace(check=check, is_current=True)
+
+    def _last_check(self) -> HoardCheck:
+        packed = self._journal.get(records.HOARD_CHECK)
+        return HoardCheck() if packed is None else decoded(HoardCheck, packed)
+
+    def age_ms(self, check: HoardCheck) -> int | None:
+        """None: there was no comparison, or the clock was set back since."""
+        age_ns = self._servers.clock.wall_ns() - check.time_ns
+        return age_ns // 1_000_000 if check.time_ns and age_ns >= 0 else None
 
     def _check_connected(self) -> None:
         state = self._servers.state
@@ -118,28 +191,28 @@ class Hoard:
                 f"the mount is {state.value}: files are fetched when it is connected again",
             )
 
-    def _new_walk(self, refresher: Refresher | None, told: Callable[[Walked], None]) -> Walk:
+    def _new_walk(
+        self, refresher: Refresher | None, told: Callable[[Walked], None], *, fetches: bool = False
+    ) -> Walk:
         part, parts = HOARDED_PARTS
-        room_bytes = self._containers.capacity_bytes * part // parts
-        return Walk(self._tree, self._containers, refresher, room_bytes, told)
-
-    def _prefer(self, walk: Walk) -> None:
-        """What the walk has found stays longer than other files."""
-        priorities = self.priorities = walk.priorities
-        self._containers.sort(lambda inode: priorities.get(inode, 0))
+        share_bytes = self._containers.capacity_bytes * part // parts
+        return Walk(self._tree, self._containers, refresher, share_bytes, told, fetches=fetches)
 
     # --- by itself
 
     def changed_elsewhere(self, inodes: list[int]) -> None:
         """Others are about to change these inodes."""
-        if not self.priorities.keys().isdisjoint(inodes):
+        if any(map(self.has, inodes)):
             self._changed.set()
 
     async def run(self) -> None:
         """Walk after each reconnection, some time after changes, and regularly, for ever."""
-        local = self._new_walk(None, _untold)
-        await local.run(self.all())
-        self._prefer(local)
+        await self._find_members()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_list)
+            await self._walk_regularly()
+
+    async def _walk_regularly(self) -> None:
         while True:
             state_changed = self._servers.changed
             if self._servers.state is not State.CONNECTED:

@@ -40,6 +40,11 @@ class Refresher:
     def _attributes(self) -> AttributesCache:
         return self._vfs.core.metadata.attributes
 
+    async def catch_up(self) -> None:
+        """Bring the tree up to date with this mount's own changes, and with all replies."""
+        await self._vfs.core.reintegrator.flush()
+        self._servers.catch_up()
+
     def is_promised(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether the names of a directory and the attributes of these inodes are known as the
         servers have them now."""

@@ -18,8 +18,9 @@ from ....fs.attributes import Kind
 from ....fs.errors import TideError
 from ....fs.limits import CONTENTS_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
 from ...wholefile.store import Containers
-from ..disconnected.records import HoardEntry
+from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.tree import KnownInode, Tree
+from .members import Members
 from .refresh import Refresher
 
 MISSING_MAX = 1_000
@@ -31,13 +32,15 @@ STEP = 500
 
 class Walked(NamedTuple):
     """What a walk has found so far. ``missing``: the first paths that are not here, each with a
-    reason."""
+    reason. ``check``: the last comparison with the servers; ``is_current``: this walk made it."""
 
     objects: int
     bytes: int
     fetched: int
     fetched_bytes: int
     missing: list[str]
+    check: HoardCheck = HoardCheck()
+    is_current: bool = False
 
 
 class _Item(NamedTuple):
@@ -50,26 +53,30 @@ class _Item(NamedTuple):
 
 
 class Walk:
-    """``refresher`` None: it fetches nothing."""
+    """``refresher`` None: it asks the servers nothing. Otherwise it fetches names and attributes,
+    and with ``fetches`` also the bytes of files."""
 
     def __init__(
         self,
         tree: Tree,
         containers: Containers,
         refresher: Refresher | None,
-        room_bytes: int,
+        share_bytes: int,
         told: Callable[[Walked], None],
+        *,
+        fetches: bool = False,
     ) -> None:
-        self.priorities: dict[int, int] = {}
-        """Of all inodes that were found, and for which there is room."""
+        self.members = Members(tree, share_bytes)
+        self.has_compared = refresher is not None
+        """Whether the servers have confirmed or sent all names and attributes."""
+        self.outdated = 0
+        """How many files are left cached in an older version."""
         self.walked = Walked(0, 0, 0, 0, [])
         self._tree = tree
         self._containers = containers
         self._refresher = refresher
-        self._room_bytes = room_bytes
+        self._fetches = fetches
         self._told = told
-        self._descended: set[int] = set()
-        self._priority = 0
         self._todo: list[_Item] = []
         self._busy = 0
         self._waiting = trio.lowlevel.ParkingLot()
@@ -78,7 +85,6 @@ class Walk:
     async def run(self, entries: Iterable[HoardEntry]) -> Walked:
         """The highest priority must come first."""
         for entry in entries:
-            self._priority = entry.priority
             found = await self._resolve(entry.path)
             if found is None:
                 continue
@@ -118,12 +124,11 @@ class Walk:
     async def _resolve(self, path: str) -> int | None:
         """The inode of a path. All directories above it become complete."""
         inode = self._tree.top
-        for name in filter(None, os.fsencode(path).split(b"/")):
-            try:
-                await self._list(inode, [name])
-            except TideError as error:
-                self._miss(path, str(error))
-                return None
+        names = [name for name in os.fsencode(path).split(b"/") if name]
+        for at, name in enumerate(names, 1):
+            await self._list(inode, path, [name])
+            if at == len(names):
+                self.members.names.add((inode, name))
             found = self._tree.find(inode, name)
             if not found:
                 self._miss(path, "there is no such file" if found == 0 else "it is not known here")
@@ -131,15 +136,21 @@ class Walk:
             inode = found
         return inode
 
-    async def _list(self, directory: int, names: Iterable[bytes] = ()) -> None:
+    async def _list(self, directory: int, path: str, names: Iterable[bytes]) -> None:
         """Fetch the names in a directory, unless the servers have promised them and the inodes of
-        these ``names``."""
+        these ``names``. After a failure the walk goes on with the known names, so that their files
+        stay in the hoard."""
         known = self._tree.inode(directory)
         if self._refresher is None or (known is not None and known.kind is not Kind.DIRECTORY):
             return
         inodes = [self._tree.find(directory, name) or 0 for name in names]
-        if known is None or not self._refresher.is_promised(known, inodes):
+        if known is not None and self._refresher.is_promised(known, inodes):
+            return
+        try:
             await self._refresher.names(directory)
+        except TideError as error:
+            self.has_compared = False
+            self._miss(path, str(error))
 
     async def _visit(self, item: _Item) -> None:
         if item.fetches:
@@ -155,16 +166,16 @@ class Walk:
 
     async def _visit_directory(self, directory: KnownInode, item: _Item) -> None:
         number = directory.number
-        if number in self._descended:
+        if number in self.members.directories:
             return
         await self._add([(directory, item.path)])
         names = [name for name, _ in self._tree.names(number)] if item.recursive else []
-        await self._list(number, names)
+        await self._list(number, item.path, names)
         if not self._tree.is_complete(number):
             self._miss(item.path, "its names are not known here")
         if not item.recursive:
             return
-        self._descended.add(number)
+        self.members.directories.add(number)
         found = []
         for name, child in self._tree.names(number):
             path = f"{item.path.rstrip('/')}/{os.fsdecode(name)}"
@@ -185,17 +196,16 @@ class Walk:
         small: dict[int, _Item] = {}
         for inode, path in found:
             number = inode.number
-            if number in self.priorities or not self._has_room(inode, path):
+            if number in self.members.inodes or not self._admit(inode, path):
                 continue
-            self.priorities[number] = self._priority
-            size = _bytes(inode)
-            self._count(objects=1, size=size)
             await self._add_details(inode, path)
             if self._is_here(inode):
                 continue
             item = _Item(number, path, fetches=True)
-            if self._refresher is None:
-                self._miss(path, self._what_is_here(number))
+            if not self._fetches:
+                is_older = self._count_if_outdated(number)
+                reason = "only an older version is here" if is_older else "it was not fetched yet"
+                self._miss(path, reason)
             elif inode.size <= INLINE_MAX_BYTES and self._containers.newest(number) is None:
                 small[number] = item
             else:
@@ -213,14 +223,20 @@ class Walk:
         elif inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
             self._miss(path, "its target is not known here")
 
-    def _has_room(self, inode: KnownInode, path: str) -> bool:
-        if len(self.priorities) >= HOARDED_INODES_MAX:
+    def _admit(self, inode: KnownInode, path: str) -> bool:
+        """Make an inode a member, if it fits; whether it did. Of a file that has outgrown the
+        hoard's share of the cache, the cached version stays."""
+        if self.members.add(inode.number, _bytes(inode)):
+            self._count(objects=1, size=_bytes(inode))
+            return True
+        if self.members.is_full:
             self._miss(path, f"more than {HOARDED_INODES_MAX} files are hoarded")
             return False
-        if self.walked.bytes + _bytes(inode) > self._room_bytes:
-            self._miss(path, "the cache is too small for it (-o cache=SIZE)")
-            return False
-        return True
+        self._miss(path, "the cache is too small for it (-o cache=SIZE)")
+        cached = self._containers.newest(inode.number)
+        if cached is not None and self.members.add(inode.number, cached.data.bytes):
+            self.outdated += 1
+        return False
 
     def _count(
         self, *, objects: int = 0, size: int = 0, fetched: int = 0, fetched_bytes: int = 0
@@ -239,13 +255,19 @@ class Walk:
         if inode.kind is not Kind.FILE or not inode.size:
             return True
         container = self._containers.newest(inode.number)
-        if container is None or not (container.verified or self._refresher is None):
+        if container is None or not (container.verified or not self._fetches):
             return False
         return container.changed or container.version == inode.data_version
 
-    def _what_is_here(self, inode: int) -> str:
+    def _is_cached(self, number: int) -> bool:
+        inode = self._tree.inode(number)
+        return inode is None or self._is_here(inode)
+
+    def _count_if_outdated(self, inode: int) -> bool:
+        """The current version of a file is not cached; whether an older one is."""
         has_older = self._containers.newest(inode) is not None
-        return "only an older version is here" if has_older else "it was not fetched yet"
+        self.outdated += has_older
+        return has_older
 
     async def _fetch_small(self, items: dict[int, _Item]) -> None:
         """Many small files come with one request."""
@@ -268,10 +290,21 @@ class Walk:
     async def _fetch(self, item: _Item) -> None:
         assert self._refresher is not None
         before = self._containers.newest(item.inode)
-        await self._refresher.file(item.inode)
+        try:
+            await self._refresher.file(item.inode)
+        except TideError:
+            self._count_if_outdated(item.inode)
+            raise
         after = self._containers.newest(item.inode)
         if after is not None and after is not before:
             self._count(fetched=1, fetched_bytes=after.size)
+            return
+        if self._is_cached(item.inode):
+            return
+        await self._refresher.catch_up()  # the tree may be older than the container
+        if not self._is_cached(item.inode):
+            self._count_if_outdated(item.inode)
+            self._miss(item.path, "it changed while it was fetched")
 
 
 def _bytes(inode: KnownInode) -> int:

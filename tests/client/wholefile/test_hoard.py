@@ -1,24 +1,32 @@
 """What is here when the link goes: the hoard, and what was used."""
 
+import os
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import used_inodes
 from tidefs.client.coda.hoard.hoard import open_hoard
+from tidefs.client.wholefile import store
+from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, USED_SOON_MS
+from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, MIB, USED_SOON_MS
+from tidefs.tests.client.disconnected import cut_link
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
+from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.ports import SimulatedRandomness
+from trio.testing import wait_all_tasks_blocked
 
 SMALL, LARGE = b"small" * 100, b"large" * 10 * KIB
 SOON = 3 * USED_SOON_MS / 1000
 
 
 @asynccontextmanager
-async def hoarding(cluster):
+async def hoarding(cluster, **options):
     """A mount on a link, with its hoard, and another mount."""
     async with (
-        on_a_link(cluster) as mount,
+        on_a_link(cluster, **options) as mount,
         on_a_link(cluster) as other,
         trio.open_nursery() as nursery,
     ):
@@ -66,7 +74,10 @@ async def test_what_is_hoarded_is_here_when_the_link_goes(autojump_clock, cluste
     async with hoarding(cluster) as (mount, other):
         await make_tree(other)
         mount.hoard.add("project/", 10, recursive=True)
-        assert (await mount.hoard.status()).missing == ["/project: it is not known here"]
+        assert (await mount.hoard.status()).missing == [
+            f"/project/source/{name}: it was not fetched yet"
+            for name in ("one", "two", "three", "large")
+        ]
         walked = await mount.hoard.walk()
         assert walked.missing == []
         assert (walked.objects, walked.fetched) == (8, 4)
@@ -217,3 +228,195 @@ async def test_what_is_known_has_a_limit(autojump_clock, cluster, monkeypatch):
         assert mount.local.tree.count <= 50
         await mount.leave()
         assert await read(mount, "/7/9") == b""
+
+
+# --- nothing evicts the hoard
+
+FILES = 6
+
+
+async def hoard_files(mount, other):
+    """Hoard /kept with some files; its inode."""
+    kept = (await other.mkdir(ROOT, b"kept", 0o755, ME)).attributes.inode
+    for number in range(FILES):
+        await other.write_file(kept, b"%d" % number, LARGE)
+    mount.hoard.add("/kept", 10, recursive=True)
+    assert (await mount.hoard.walk()).missing == []
+    return kept
+
+
+async def check_hoard_offline(mount):
+    if not mount.servers.emulates:
+        await mount.leave()
+    for number in range(FILES):
+        assert await read(mount, f"/kept/{number}") == LARGE
+
+
+def new_disk(**options):
+    return CrashDisk(SimulatedRandomness("the laptop's disk"), **options)
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+async def test_a_full_disk_evicts_only_other_files(autojump_clock, cluster, is_offline):
+    async with hoarding(cluster, disk=new_disk(capacity_bytes=8 * MIB)) as (mount, other):
+        await hoard_files(mount, other)
+        unhoarded = await other.write_file(ROOT, b"other", LARGE)
+        await read(mount, "/other")
+        await trio.sleep(SOON)
+        if is_offline:
+            await mount.leave()
+        _, opened = await mount.create(ROOT, b"huge", 0o644, os.O_RDWR, ME)
+        with pytest.raises(TideError) as caught:  # noqa: PT012
+            for at in range(0, 8 * MIB, 256 * KIB):
+                await mount.write(opened.handle, at, b"x" * 256 * KIB)
+        assert caught.value.code is Code.NO_SPACE
+        assert mount.containers.newest(unhoarded) is None
+        await mount.unlink(ROOT, b"huge")
+        await mount.release(opened.handle)
+        await check_hoard_offline(mount)
+
+
+async def test_a_file_larger_than_the_cache_evicts_only_other_files(autojump_clock, cluster):
+    async with hoarding(cluster) as (mount, other):
+        mount.containers.capacity_bytes = 10 * len(LARGE)
+        await hoard_files(mount, other)
+        await other.write_file(ROOT, b"huge", 11 * LARGE)
+        assert await read(mount, "/huge") == 11 * LARGE
+        assert mount.containers.bytes == FILES * len(LARGE)
+        await check_hoard_offline(mount)
+
+
+async def test_the_count_limit_applies_to_other_files(autojump_clock, cluster, monkeypatch):
+    monkeypatch.setattr(store, "COUNT_MAX", 2)
+    async with hoarding(cluster) as (mount, other):
+        await hoard_files(mount, other)
+        for name in "abcd":
+            await other.write_file(ROOT, name.encode(), LARGE)
+            await read(mount, name)
+        assert len(mount.containers.inodes()) == FILES + 2
+        await check_hoard_offline(mount)
+
+
+async def test_the_hoard_is_kept_before_the_first_walk(autojump_clock, cluster, monkeypatch):
+    """The cache is over its capacity at the start, and the hoarded files are the oldest."""
+    disk = new_disk()
+    async with hoarding(cluster, disk=disk) as (mount, other):
+        await hoard_files(mount, other)
+        await other.write_file(ROOT, b"other", 9 * LARGE)
+        await read(mount, "/other")
+        await mount.local.journal.close()
+    monkeypatch.setattr(cut_link, "CONTAINERS_BYTES", 8 * len(LARGE))
+    async with hoarding(cluster, disk=disk, linked=False) as (mount, _):
+        await check_hoard_offline(mount)
+        await mount.come_back()
+        await read(mount, "/kept/0")
+        assert mount.containers.bytes == FILES * len(LARGE)
+
+
+@pytest.mark.parametrize("why", ["too large", "no chunkserver", "always changing"])
+async def test_an_older_version_stays_until_the_newer_one_is_cached(
+    autojump_clock, cluster, monkeypatch, why
+):
+    async with hoarding(cluster) as (mount, other):
+        mount.containers.capacity_bytes = 10 * len(LARGE)
+        kept = await hoard_files(mount, other)
+        await other.write_file(kept, b"0", b"new" * len(LARGE) * (4 if why == "too large" else 1))
+        await other.vfs.core.reintegrator.flush()
+        mount.containers.capacity_bytes = 12 * len(LARGE)
+        mount.chunks.are_down = why == "no chunkserver"
+        if why == "always changing":
+            fetch = Transfers.fetch
+
+            async def overtaken(self, file, container):
+                container.version -= 1
+                return await fetch(self, file, container)
+
+            monkeypatch.setattr(Transfers, "fetch", overtaken)
+        walked = await mount.hoard.walk()
+        assert [line.split(":")[0] for line in walked.missing] == ["/kept/0"]
+        mount.containers.clear()
+        await check_hoard_offline(mount)
+        assert (await mount.hoard.status()).check.outdated == 1
+
+
+async def test_a_failed_listing_releases_nothing(autojump_clock, cluster, monkeypatch):
+    async def fail(directory):
+        raise TideError(Code.TIMED_OUT, "the listing")
+
+    async with hoarding(cluster) as (mount, other):
+        kept = await hoard_files(mount, other)
+        for directory in (ROOT, kept):
+            await other.write_file(directory, b"new", b"new")
+        monkeypatch.setattr(mount.hoard.refresher, "names", fail)
+        walked = await mount.hoard.walk()
+        assert walked.missing
+        assert not walked.is_current
+        mount.containers.clear()
+        await check_hoard_offline(mount)
+
+
+async def test_a_file_saved_into_the_hoard_is_kept_before_the_next_walk(autojump_clock, cluster):
+    async with hoarding(cluster) as (mount, other):
+        await hoard_files(mount, other)
+        await other.write_file(ROOT, b"single", b"old")
+        mount.hoard.add("/single", 10, recursive=False)
+        await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
+        kept = (await mount.lookup(ROOT, b"kept")).attributes.inode
+        for directory, name in ((kept, b"0"), (ROOT, b"single")):
+            await mount.write_file(ROOT, b"saved", LARGE)
+            await mount.rename(ROOT, b"saved", directory, name, 0)
+        await trio.sleep(SOON)
+        mount.containers.clear()
+        await check_hoard_offline(mount)
+        assert await read(mount, "/single") == LARGE
+
+
+async def test_removing_the_last_entry_releases_its_files_offline(autojump_clock, cluster):
+    async with hoarding(cluster) as (mount, other):
+        await hoard_files(mount, other)
+        await mount.leave()
+        mount.hoard.remove("/kept")
+        await wait_all_tasks_blocked()
+        mount.containers.clear()
+        assert mount.containers.bytes == 0
+
+
+# --- status
+
+
+async def test_status_compares_with_the_servers(autojump_clock, cluster):
+    async with hoarding(cluster) as (mount, other):
+        kept = await hoard_files(mount, other)
+        below = (await other.mkdir(kept, b"below", 0o755, ME)).attributes.inode
+        await other.write_file(below, b"new", b"new")
+        await other.write_file(kept, b"0", b"changed")
+        cached_bytes = mount.containers.bytes
+        found = await mount.hoard.status()
+        assert sorted(found.missing) == [
+            "/kept/0: only an older version is here",
+            "/kept/below/new: it was not fetched yet",
+        ]
+        assert found.is_current
+        assert mount.containers.bytes == cached_bytes
+
+
+async def test_offline_status_has_the_age_of_the_last_comparison(autojump_clock, cluster):
+    disk = new_disk()
+    async with hoarding(cluster, disk=disk) as (mount, other):
+        await hoard_files(mount, other)
+        check = (await mount.hoard.status()).check
+        mount.wire.go(silent=True)  # not noticed yet
+        await other.write_file(ROOT, b"new", b"")
+        found = await mount.hoard.status()
+        assert (found.check, found.is_current, found.missing) == (check, False, [])
+        await trio.sleep(60)
+        await mount.local.journal.close()
+    async with hoarding(cluster, disk=disk, linked=False) as (mount, _):
+        await mount.leave()
+        assert (await mount.hoard.status()).check == check
+        assert mount.hoard.age_ms(check) >= 60_000
+        assert mount.hoard.age_ms(HoardCheck(2 * mount.servers.clock.wall_ns())) is None
+        mount.hoard.add("/kept", 20, recursive=True)
+        assert (await mount.hoard.status()).check == check
+        mount.hoard.add("/new", 20, recursive=True)
+        assert (await mount.hoard.status()).check == HoardCheck()

@@ -1,0 +1,26 @@
+"""The hoard list, as the journal stores it."""
+
+import os
+from collections.abc import Iterable
+
+from ....fs.codec import pack, unpack
+from ..disconnected import records
+from ..disconnected.journal import Journal
+from ..disconnected.records import HoardEntry
+
+
+def hoard_entries(journal: Journal) -> list[HoardEntry]:
+    """The list, the highest priority first."""
+    packed = journal.get(records.HOARDED)
+    entries = [] if packed is None else unpack(packed)
+    return [
+        HoardEntry(os.fsdecode(path), priority, recursive)
+        for path, priority, recursive, *_ in entries
+    ]
+
+
+def put_hoard_entries(journal: Journal, entries: Iterable[HoardEntry]) -> None:
+    """Replace the list. The caller commits."""
+    ordered = sorted(entries, key=lambda entry: (-entry.priority, entry.path))
+    rows = [(os.fsencode(one.path), one.priority, one.recursive) for one in ordered]
+    journal.put(records.HOARDED, pack(rows))
