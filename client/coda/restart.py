@@ -23,6 +23,7 @@ from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
 from ..wholefile.container import Container, checksum_read
+from ..wholefile.idle import AllOrNone
 from ..wholefile.store import (
     FOLDER,
     Containers,
@@ -38,6 +39,7 @@ from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.local import Local, open_local, set_log_aside, stored_files
 from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
+from .hoard.entries import hoard_entries
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +82,10 @@ async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Lo
         left, count = await set_log_aside(disk)
     local = await open_local(ports, Witness(disk).vouches)
     ancestors = Ancestors(disk, capacity_bytes, local.log.is_based_on)
-    containers = await open_containers(disk, cluster, capacity_bytes, local.log.stores, ancestors)
+    hoard = AllOrNone(bool(hoard_entries(local.journal)))  # until the first walk finds its files
+    containers = await open_containers(
+        disk, cluster, capacity_bytes, local.log.stores, ancestors, hoard
+    )
     await _resume(ports, local, containers)
     ancestors.tidy(local.conflicts.bases())
     if left:

@@ -138,8 +138,7 @@ class Fetcher:
             self._containers.drop(container)
             raise
         if attempt > FREE_ATTEMPTS:
-            self._containers.settle(container, 0, None)
-            self._containers.prefer(container)
+            self._containers.use_once(container)
             return container
         self._containers.drop(container)
         return None

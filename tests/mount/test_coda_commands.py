@@ -227,7 +227,12 @@ def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
     assert done.returncode == Exit.WRONG
     assert f"/{laptop.file.name}" in done.stdout
     assert "1 file fetched (14 B)" in laptop.cluster.call("hoard", "walk", laptop.point).stdout
+    status = ("hoard", "status", laptop.point)
+    assert "compared with the servers just now" in laptop.cluster.call(*status).stdout
     laptop.call("disconnect")
+    assert " ago: later changes by others may be missing" in laptop.cluster.call(*status).stdout
+    found = json.loads(laptop.cluster.call(*status, "--json").stdout)
+    assert (found["current"], found["checked_ns"] > 0, found["age_ms"] >= 0) == (False, True, True)
     assert "can be used without servers" in laptop.cluster.call("why", laptop.file).stdout
     assert laptop.file.read_text() == "a long journey"
     laptop.cluster.call("hoard", "remove", laptop.file)
