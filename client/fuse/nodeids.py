@@ -6,7 +6,7 @@ share one (`passthrough.py`), or when it is served in another caching mode than 
 They are removed where messages are read, and a notice about an inode goes to all of its nodes.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any, TypeVar
 
 from ...fs.errors import Code, TideError
@@ -30,7 +30,8 @@ class Nodes:
 
     def __init__(self) -> None:
         self.variants: dict[int, int] = {}
-        """The latest one of each inode that has had several."""
+        """The current one of each inode that has had several."""
+        self._highest: dict[int, int] = {}
 
     def of(self, inode: int) -> int:
         """The node that the kernel is told."""
@@ -38,19 +39,28 @@ class Nodes:
 
     def others_of(self, inode: int) -> Iterable[int]:
         """The nodes that the kernel may know besides the inode's number."""
-        variants = range(1, self.variants.get(inode, 0) + 1)
+        variants = range(1, self._highest.get(inode, 0) + 1)
         return (inode | variant << _UPPER_BITS_AT for variant in variants)
 
-    def next_variant(self, inode: int) -> None:
-        """From now on the kernel is told another node. BUSY."""
-        variant = self.variants.get(inode, 0) + 1
-        if variant == _VARIANTS:
-            raise TideError(Code.BUSY, f"inode {inode} is open in too many versions")
-        self.variants[inode] = variant
+    def next_variant(self, inode: int, in_use: Container[int] = ()) -> None:
+        """From now on the kernel is told another node, which is not ``in_use`` by open files. BUSY.
+
+        Variants are used in rotation, so that a node is reused as late as possible. The kernel may
+        still have that node, but binds it to a backing file only while it has open files
+        (fs/fuse/iomode.c, ``fuse_file_io_release``)."""
+        current = self.variants.get(inode, 0)
+        for step in range(1, _VARIANTS):
+            variant = (current + step) % _VARIANTS
+            if inode | variant << _UPPER_BITS_AT not in in_use:
+                self._highest[inode] = max(variant, self._highest.get(inode, 0))
+                self.variants[inode] = variant
+                return
+        raise TideError(Code.BUSY, f"inode {inode} is open in too many versions")
 
     def forget(self, inode: int) -> None:
         """The kernel knows no node of it any more."""
-        self.variants.pop(inode, None)
+        if self.variants.pop(inode, None) is not None:
+            self._highest.pop(inode, None)
 
 
 def node_of(header: Header) -> int:
