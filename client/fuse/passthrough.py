@@ -104,7 +104,7 @@ class Passthrough:
         inode = known.attributes.inode
         use = self._uses.get(self._nodes.of(inode))
         if use is not None and use.backing is not None:
-            self._nodes.next_variant(inode)
+            self._next_node(inode)
             use = None
         if use is None:
             use = self._uses[self._nodes.of(inode)] = _NodeUse(None, 0)
@@ -117,6 +117,16 @@ class Passthrough:
             return
         use = self._uses[node]
         use.handles.remove(handle)
+        self._end_if_unused(node)
+
+    def _next_node(self, inode: int) -> None:
+        """The current node may be reserved for a restarted open(2) that never came."""
+        current = self._nodes.of(inode)
+        self._nodes.next_variant(inode, self._uses)
+        self._end_if_unused(current)
+
+    def _end_if_unused(self, node: int) -> None:
+        use = self._uses[node]
         if not use.handles:
             del self._uses[node]
             if use.backing is not None:
@@ -149,7 +159,7 @@ class Passthrough:
         inode = node_of(header) & INODE_MASK
         use = self._uses.get(self._nodes.of(inode))
         if use is not None and not use.suits(local):
-            self._nodes.next_variant(inode)
+            self._next_node(inode)
             use = None
         if use is None:
             self._uses[self._nodes.of(inode)] = self._begin(local)

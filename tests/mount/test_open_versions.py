@@ -48,3 +48,14 @@ def test_fstat_is_of_what_read_shows(pair):
             assert (after.st_size, after.st_mtime_ns) == (3, before.st_mtime_ns)
             assert reader.seek(0, os.SEEK_END) == 3
             assert (here / "file").read_bytes() == b"old and new"
+
+
+def test_a_file_is_rewritten_any_number_of_times_beside_readers(pair):
+    """Each open for writing needs another node, and an inode has 128."""
+    file = pair[0] / "file"
+    file.write_bytes(b"first")
+    with open(file, "rb", 0):
+        for number in range(1, 300):
+            with open(file, "rb", 0):
+                file.write_bytes(b"x" * number)
+            assert (file.stat().st_size, file.read_bytes()) == (number, b"x" * number)

@@ -7,6 +7,7 @@ from tidefs.client.fuse.device import Device
 from tidefs.client.fuse.nodeids import Nodes, node_of, with_inode
 from tidefs.client.fuse.passthrough import Passthrough
 from tidefs.client.vfs.interface import Opened
+from tidefs.fs.errors import TideError
 
 HEADER = (0, 0, 0, 5, 0, 0, 77, 0, 0)
 
@@ -53,3 +54,15 @@ def test_a_node_says_which_inode_it_is():
     assert list(nodes.others_of(5)) == [nodes.of(5)]
     nodes.forget(5)
     assert nodes.of(5) == 5
+
+
+def test_nodes_without_open_files_are_reused():
+    nodes, in_use = Nodes(), {5}
+    for _ in range(300):
+        before = nodes.of(5)
+        nodes.next_variant(5, in_use)
+        assert nodes.of(5) not in (5, before)
+    in_use.update(nodes.others_of(5))
+    assert len(in_use) == 128  # notices reach all of them
+    with pytest.raises(TideError, match="too many versions"):
+        nodes.next_variant(5, in_use)
