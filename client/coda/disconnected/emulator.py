@@ -75,6 +75,7 @@ from .change_log import ChangeLog
 from .local_locks import REQUESTS, LocalLocks
 from .records import Origin
 from .tree import Named, Tree
+from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
 MADE = (Create, CreateUnnamed, MakeDirectory, MakeSymlink)
@@ -129,6 +130,7 @@ class Emulator:
         self.tree = tree
         self.log = log
         self.locks = LocalLocks(tree.tables.inodes, log.sets.locked)
+        self._volumes = VolumeBoundaries(tree)
         self._storage = storage
         self._state = tree.state
         self._tables = tree.tables
@@ -218,7 +220,10 @@ class Emulator:
         is_cut = isinstance(request, SetAttributes) and request.size is not None
         if is_cut or isinstance(request, Publish | Commit | Punch):
             raise _not_cached("bytes are kept in containers")  # see ``store``
+        self._volumes.check(request)
         reply = self._carry_out(request, is_unclear=is_unclear)
+        if isinstance(request, CreateUnnamed) and isinstance(reply, Node):
+            self._volumes.unnamed[reply.attributes.inode] = request.parent
         self._storage.commit()
         return reply
 
@@ -325,6 +330,7 @@ class Emulator:
 
     def closed(self, number: int) -> None:
         """Nobody has the inode open any more: without a name it is gone."""
+        self._volumes.unnamed.pop(number, None)
         inode = self.tree.inode(number)
         if inode is None or inode.links or self.log.touches(number):
             return

@@ -23,6 +23,7 @@ that are empty in a client:
 | ``X`` inode            | its ``change`` when all its extended attributes were known        |
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
+| 0xef                   | the inode numbers of the roots of all volumes but the first       |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -49,6 +50,7 @@ WANTED = b"W"
 XATTRS = b"X"
 FILE_SET = b"\xe0"
 HOARD_CHECK = b"\xee"
+VOLUME_ROOTS = b"\xef"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree

@@ -33,9 +33,11 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.promises import Claimed, Contents, Nodes
 from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
 from .tree import Named, Tree
+from .volumes import put_volume_roots
 
 LISTED_AT_ONCE = 64
 """So many directories can be listed side by side."""
@@ -72,6 +74,7 @@ class Replies:
             RenameDone: self._renamed,
             Restored: self._restored,
             RestoredEntries: self._restored_entries,
+            Volumes: self._volumes,
         }
 
     def learn(self, request: Request[Any], reply: Message) -> None:
@@ -86,6 +89,9 @@ class Replies:
             return
         if self._tree.find(request.parent, request.name) != 0:
             self._tree.want(request.parent, names=True)
+
+    def _volumes(self, request: Any, reply: Volumes) -> None:
+        put_volume_roots(self._tree, (volume.root for volume in reply.volumes))
 
     # --- inodes
 

@@ -75,6 +75,8 @@ class Tree:
         self.guessed: set[int] = set()
         """Directories whose names were told as they were known here, at another version than the
         latest one."""
+        self.has_new_directories = True
+        """Whether a directory may be the root of a volume that is not known (`volumes.py`)."""
         self._seen: dict[int, int] = {}
         """The latest ``change`` that the servers have told of inodes: most replies say nothing
         new."""
@@ -207,6 +209,7 @@ class Tree:
             if only_known:
                 return False
             self.count += _is_of_servers(number)
+            self.has_new_directories |= attributes.kind is Kind.DIRECTORY
         elif attributes.change <= known.change:
             self._seen[number] = known.change
             return False

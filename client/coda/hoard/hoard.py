@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
@@ -164,6 +165,8 @@ class Hoard:
         await self.refresher.catch_up()
         entries = self.all()
         walked = await walk.run(entries)
+        with suppress(TideError):  # ``UsedInodes`` asks again
+            await self.refresher.volumes()
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
             return walked._replace(check=self._last_check())
         check = HoardCheck(began_ns, walk.outdated)

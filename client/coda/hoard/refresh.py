@@ -9,10 +9,13 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
+import trio
+
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ....fs.messages.promises import GetContents
+from ....fs.messages.volumes import ListVolumes
 from ...cache.attributes import AttributesCache
 from ...servers.future import settled, then
 from ...vfs.metadata import Metadata
@@ -31,6 +34,7 @@ class Refresher:
         self._servers = servers
         self._tree = tree
         self._vfs = vfs
+        self._listing_volumes = trio.Lock()
 
     @property
     def _metadata(self) -> Metadata:
@@ -60,6 +64,20 @@ class Refresher:
         """List a directory. That brings the attributes of everything in it, too."""
         await self._vfs.core.directories.fetch_names(directory)
         self._servers.catch_up()
+
+    async def volumes(self) -> None:
+        """Learn the roots of volumes, if a directory may be a new one. After a failure the next
+        call asks again."""
+        async with self._listing_volumes:
+            if not self._tree.has_new_directories:
+                return
+            self._tree.has_new_directories = False
+            try:
+                await self._servers.call(ListVolumes())
+            except BaseException:
+                self._tree.has_new_directories = True
+                raise
+            self._servers.catch_up()
 
     async def details(self, inode: KnownInode) -> None:
         """The target of a symbolic link, and extended attributes."""

@@ -2,7 +2,8 @@
 
 Without servers, a name that is neither known to exist nor known to be absent is an error. So each
 directory in which something was looked up is listed soon after. Link targets and extended
-attributes are fetched as well. And what this machine knows stays within bounds.
+attributes are fetched as well, and the roots of volumes. And what this machine knows stays within
+bounds.
 """
 
 from __future__ import annotations
@@ -51,10 +52,18 @@ class UsedInodes:
     async def run(self) -> None:
         """For ever."""
         while True:
+            if self._servers.state is not State.DISCONNECTED:
+                await self._fetch_volumes()
             await trio.sleep(USED_SOON_MS / 1000)
             if self._servers.state is State.CONNECTED:
                 await self.fetch_wanted()
                 await self.drop()
+
+    async def _fetch_volumes(self) -> None:
+        try:
+            await self._refresher.volumes()
+        except TideError as error:
+            log.debug("the roots of volumes are not known yet: %s", error)
 
     async def fetch_wanted(self) -> None:
         """Ask for what is missing."""
