@@ -34,6 +34,7 @@ from tidefs.fs.messages.promises import (
     GetContents,
     Nodes,
 )
+from tidefs.fs.messages.volumes import ListVolumes, Volumes
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set
 from tidefs.metaserver.state.check.invariants import check
@@ -388,6 +389,7 @@ class FakeMeta:
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
             meta.ReportFailure: self.report_failure,
+            ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,
             ClaimFree: self.free,
         }
