@@ -65,6 +65,8 @@ class Hoard:
         self._list_changed = trio.Event()
         self._walking = trio.Lock()
         self._changed = trio.Event()
+        self._urgent = trio.Event()
+        """A hoarded name may lead to a new file, so that the cached one cannot be opened."""
 
     # --- the list
 
@@ -149,11 +151,14 @@ class Hoard:
 
     async def status(self, told: Callable[[Walked], None] = _untold) -> Walked:
         """What would be missing if no server answered from now on. A connected mount compares names
-        and versions with the servers, but fetches no file."""
+        and versions with the servers, and leaves fetching to the next walk."""
         if self._servers.state is State.CONNECTED:
-            walked = await self._compare(self._new_walk(self.refresher, told))
+            walk = self._new_walk(self.refresher, told)
+            walked = await self._compare(walk)
             if walked.missing:
                 self._changed.set()
+                if self._members is not None and self._members.inodes - walk.members.inodes:
+                    self._urgent.set()
             if not self._servers.emulates:
                 return walked
         walked = await self._new_walk(None, told).run(self.all())
@@ -221,7 +226,7 @@ class Hoard:
             if self._servers.state is not State.CONNECTED:
                 await state_changed.wait()
                 continue
-            self._changed = trio.Event()
+            self._changed, self._urgent = trio.Event(), trio.Event()
             if self.all():
                 await self._walk_quietly()
             with trio.move_on_after(HOARD_WALK_MS / 1000) as pause:
@@ -232,7 +237,8 @@ class Hoard:
 
     async def _wait_for_changes(self, pause: trio.CancelScope) -> None:
         await self._changed.wait()
-        await trio.sleep(HOARD_CHANGED_MS / 1000)  # there may be more
+        with trio.move_on_after(HOARD_CHANGED_MS / 1000):  # there may be more
+            await self._urgent.wait()
         pause.cancel()
 
     async def _walk_quietly(self) -> None:

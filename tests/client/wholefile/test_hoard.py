@@ -400,6 +400,16 @@ async def test_status_compares_with_the_servers(autojump_clock, cluster):
         assert mount.containers.bytes == cached_bytes
 
 
+async def test_a_replaced_file_is_fetched_as_soon_as_status_sees_it(autojump_clock, cluster):
+    async with hoarding(cluster) as (mount, other):
+        kept = await hoard_files(mount, other)
+        await other.write_file(kept, b"saved", LARGE)
+        await other.rename(kept, b"saved", kept, b"0", 0)
+        assert (await mount.hoard.status()).missing == ["/kept/0: it was not fetched yet"]
+        await trio.sleep(SOON)
+        await check_hoard_offline(mount)
+
+
 async def test_offline_status_has_the_age_of_the_last_comparison(autojump_clock, cluster):
     disk = new_disk()
     async with hoarding(cluster, disk=disk) as (mount, other):
