@@ -7,7 +7,7 @@ from the front, in batches, when the servers have executed them.
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from ...fs.messages.meta import (
     Entry,
     Link,
     Node,
+    Publish,
     Removed,
     RemoveDirectory,
     Rename,
@@ -34,7 +35,7 @@ T = TypeVar("T")
 OVERTAKEN = -1
 """A ``Made.base`` that no inode has: the servers refuse such a change."""
 
-_INODE_FIELDS = ("inode", "parent", "new_parent")
+INODE_FIELDS = ("inode", "parent", "new_parent")
 """The fields of changes that name inodes."""
 
 
@@ -51,7 +52,7 @@ class BufferedFile(Protocol):
 
 
 class Record:
-    """One change.
+    """One change. The emulator takes over the same records when the connection is lost.
 
     ``before``: its inode as it was, None for an inode that it creates; for a change that removes a
     name, the inode of that name. ``after``: all inodes that it changes, as they are then.
@@ -83,6 +84,14 @@ class Record:
     def made_inode(self) -> int:
         """The inode that it creates; 0: it creates none."""
         return self.after[0].inode if isinstance(self.request, MAKING) else 0
+
+    @property
+    def whole_file_request(self) -> Change[Any]:
+        """Its request, in a mode that sends whole files: buffered bytes count as a Publish."""
+        if self.request is not None:
+            return self.request
+        after = self.after[0]
+        return Publish(after.inode, 0, after.size, after.mtime_ns, 0)
 
     @property
     def deletes(self) -> bool:
@@ -125,10 +134,8 @@ class Record:
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Some inodes have new numbers."""
-        found = {name: getattr(self.request, name, 0) for name in _INODE_FIELDS}
-        changed = {name: numbers[old] for name, old in found.items() if old in numbers}
-        if self.request is not None and changed:
-            self.request = replace(self.request, **changed)
+        if self.request is not None:
+            self.request = renumbered(self.request, lambda inode: numbers.get(inode, inode))
         if self.before is not None:
             self.before = _renumbered(self.before, numbers)
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
@@ -145,9 +152,24 @@ class Record:
         return f"{what} of {shown!r} in directory {getattr(self.request, 'parent', 0)}"
 
 
+def renumbered(request: Change[Any], number_of: Callable[[int], int]) -> Change[Any]:
+    """The same change with other inode numbers."""
+    found = {name: getattr(request, name, 0) for name in INODE_FIELDS}
+    return replace(request, **{name: number_of(old) for name, old in found.items() if old})
+
+
 def _renumbered(attributes: Attributes, numbers: Mapping[int, int]) -> Attributes:
     number = numbers.get(attributes.inode)
     return attributes if number is None else replace(attributes, inode=number)
+
+
+class SentBatch(NamedTuple):
+    """The servers may have applied the first ``changes`` records, all or none, as this batch of
+    this log."""
+
+    log: int
+    batch: int
+    changes: int
 
 
 class Staged(msgspec.Struct, frozen=True):

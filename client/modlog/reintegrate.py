@@ -36,7 +36,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import trio
 from msgspec.structs import replace
@@ -69,7 +69,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.modlog import BeginLog, LogBegun, Refused, Reintegrate, Reintegrated
+from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
 from ...fs.messages.promises import Claim
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
@@ -78,8 +78,9 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, ModificationLog, Record, Stage, Staged, attributes_in
+from .log import BufferedFile, ModificationLog, Record, SentBatch, Stage, Staged, attributes_in
 from .predict import ExclusiveView, predict
+from .sender import BatchSender
 from .single_flight import SingleFlight
 from .stage import Staging
 
@@ -105,16 +106,6 @@ Lost = Callable[[list[int], TideError | None], None]
 """Called when inodes are not as predicted; with the error, if a change of them is lost."""
 Renumbered = Callable[[Mapping[int, int]], None]
 """Called when inodes that no server knows get new numbers: with the old and the new ones."""
-
-
-class Unsent(NamedTuple):
-    """A modification log that is taken over. The first ``sent`` changes may have been carried out
-    by the servers, all of them or none, as this batch of this log."""
-
-    records: list[Record]
-    sent: int
-    log: int
-    batch: int
 
 
 class Reintegrator:
@@ -152,7 +143,7 @@ class Reintegrator:
         self.is_new = changes.is_new
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
-        self._numbers: LogBegun | None = None
+        self._sender = BatchSender(meta)
         self._begun_in = 0
         """The session in which the servers know the log; 0: they may not know it."""
         self._used_ns = 0
@@ -160,9 +151,6 @@ class Reintegrator:
         machine is suspended (clock_gettime(2))."""
         self._is_new_log = False
         """Whether the previous log was forgotten with the same changes."""
-        self._next_inode = 0
-        self._number = 1
-        """The number of the next batch."""
         self._is_exclusive = True
         """Whether no other client can have changed an inode in the log."""
         self._batches = SingleFlight(nursery)
@@ -190,7 +178,7 @@ class Reintegrator:
         if not self._accepts() or (self._only_whole_files and _is_partial(request)):
             return None
         now_ns = self._clock.wall_ns()
-        predicted = predict(self._view, request, now_ns, self._next_inode)
+        predicted = predict(self._view, request, now_ns, self._sender.next_inode)
         if predicted is None:
             return None
         logged: Change[Any] = request
@@ -204,7 +192,9 @@ class Reintegrator:
             return None
         self._spend(charges)
         if record.made_inode:
-            self._next_number()
+            self._sender.take_inodes(1)
+            if not self._sender.next_inode:
+                self._more.set()
         self._add(record)
         return cast(R, predicted.reply)
 
@@ -346,13 +336,6 @@ class Reintegrator:
             return False
         return accepts
 
-    def _next_number(self) -> None:
-        assert self._numbers is not None
-        self._next_inode += 1
-        if self._next_inode >= self._numbers.first + self._numbers.count:
-            self._next_inode = 0  # until there is a new range
-            self._more.set()
-
     # --- the content of the log ----------------------------------------------------------------
 
     @property
@@ -461,7 +444,7 @@ class Reintegrator:
     @property
     def _needs_log(self) -> bool:
         """Whether the numbers for new inodes are used up, or there is a new session."""
-        return not self._next_inode or self._begun_in != self._meta.session
+        return not self._sender.next_inode or self._begun_in != self._meta.session
 
     @property
     def _needs_servers(self) -> bool:
@@ -473,23 +456,15 @@ class Reintegrator:
         while self._needs_log:
             await self._ask_free_space()
             session = self._meta.session
-            if self._numbers is None or self._begun_in != session:
+            if not self._sender.log or self._begun_in != session:
                 self._in_place.forget()
-            self._numbers = await self._begin_log()
-            self._next_inode = self._numbers.first
-            self._begun_in = session
-
-    async def _begin_log(self) -> LogBegun:
-        """Begin a log that replaces the last one."""
-        began_ns = self._clock.wall_ns()
-        ended = 0 if self._numbers is None else self._numbers.log
-        begun = await self._meta.call(BeginLog(ended))
-        self._used_ns, self._number = began_ns, 1
-        return begun
+            began_ns = self._clock.wall_ns()
+            await self._sender.begin()
+            self._begun_in, self._used_ns = session, began_ns
 
     async def _send(self) -> None:
         """Send the next batch. It has a number, so it is executed once however often it is sent."""
-        if self._numbers is None:
+        if not self._sender.log:
             await self._begin()
         batch, taken = self._log.next_batch(), self._log.taken
         overwritten = self._in_place.next_batch(more=len(batch) < self._log.count)
@@ -507,7 +482,6 @@ class Reintegrator:
         refused = {one.at for one in reply.refused}
         self._log.done(batch)
         self._in_place.done()
-        self._number += 1
         self._sent = 0
         self._is_new_log = False
         for at, one in staged.items():
@@ -530,7 +504,7 @@ class Reintegrator:
                     session = self._meta.session
                 return await self._send_batch(batch, staged, overwritten, session)
             except TideError as error:
-                if self._numbers is None:  # the log was taken over
+                if not self._sender.log:  # the log was taken over
                     raise
                 known = await self._reply_after(error, staged)
                 if known is not None:
@@ -553,7 +527,6 @@ class Reintegrator:
     ) -> Reintegrated:
         """``session``: the one in which bytes were staged. When it has ended, others may have
         written since."""
-        assert self._numbers is not None
         changes = []
         for at, record in enumerate(batch):
             if record.request is not None:
@@ -563,10 +536,11 @@ class Reintegrator:
             else:
                 changes.append(record.refusable())
         payload = [record.payload for record in batch if record.payload]
-        request = Reintegrate(self._numbers.log, self._number, changes, overwritten)
+        request = self._sender.request(changes, overwritten)
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
         reply = await self._meta.call(request, payload, session=session)
+        self._sender.answered(request.log, request.batch)
         self._used_ns = began_ns
         return reply
 
@@ -589,23 +563,15 @@ class Reintegrator:
     async def _lost_reply(self) -> Reintegrated | None:
         """The reply to a batch that was in flight when the session ended. None: it was not
         executed, and never will be, since its number is used up."""
-        assert self._numbers is not None
-        empty = Reintegrate(self._numbers.log, self._number, [])
-        while True:
-            try:
-                reply = await self._meta.call(empty, session=self._meta.session)
-            except TideError as error:
-                if error.code is Code.INVALID:
-                    return None  # they have forgotten the log; the next attempt handles that
-                if error.code is not Code.SESSION_EXPIRED:
-                    raise
-            else:
-                break
-        if reply.refused or reply.versions:
-            return reply
-        self._number += 1
-        self._sent = 0
-        return None
+        try:
+            reply = await self._sender.probe(self._sender.log, self._sender.batch)
+        except TideError as error:
+            if error.code is not Code.INVALID:
+                raise
+            return None  # they have forgotten the log; the next attempt handles that
+        if reply is None:
+            self._sent = 0
+        return reply
 
     async def _staged(self, batch: Sequence[Record], *, again: bool) -> dict[int, Staged]:
         def is_exclusive(inode: int) -> bool:
@@ -635,15 +601,11 @@ class Reintegrator:
         if self._is_new_log:
             self._give_up(error)
             return
-        assert self._numbers is not None
         log.warning("%s: its %d changes are sent in a new one", error.detail, self._log.count)
-        session, before = self._meta.session, self._numbers
+        session, began_ns = self._meta.session, self._clock.wall_ns()
         self._in_place.forget()
-        self._numbers = await self._begin_log()
-        shift = self._numbers.first - before.first
-        if self._next_inode:
-            self._next_inode += shift
-        self._begun_in, self._is_new_log = session, True
+        shift = await self._sender.replace_forgotten()
+        self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
         self._lost(self._log.touched(), None)
         self._log.renumber(numbers)
@@ -656,24 +618,25 @@ class Reintegrator:
             for record in batch:
                 log.error("lost: %s, which was done here already: %s", record, error)
             self._log.done(batch)
-        self._next_inode, self._numbers, self._is_new_log = 0, None, False
+        self._sender.abandon()
+        self._is_new_log = False
         self._lost(inodes, error)
 
     # --- without servers -----------------------------------------------------------------
 
-    def hand_over(self) -> tuple[Unsent, Callable[[], Awaitable[None]]]:
+    def hand_over(self) -> tuple[list[Record], SentBatch, Callable[[], Awaitable[None]]]:
         """This machine answers itself from now on: take all changes out of the log. For those who
         wait for it, the log is sent. What is returned with them waits until nothing of it is being
         sent any more."""
         stopped = self._batches.stop()
-        number = 0 if self._numbers is None else self._numbers.log
-        unsent = Unsent(self._log.take_all(), self._sent, number, self._number)
-        self._numbers, self._next_inode, self._begun_in = None, 0, 0
+        sent = SentBatch(self._sender.log, self._sender.batch, self._sent)
+        self._sender.abandon()
+        self._begun_in = 0
         self._sent, self._is_new_log, self._is_exclusive = 0, False, True
         self._in_place.forget()
         self._budgets.void()
         self._may_send = trio.Event()
-        return unsent, stopped
+        return self._log.take_all(), sent, stopped
 
     def go_on(self) -> None:
         """The servers answer again."""

@@ -10,17 +10,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 from ....fs.attributes import Attributes
 from ....fs.errors import TideError
-from ....fs.messages.meta import Change, Publish
+from ....fs.messages.meta import Publish
 from ...modlog.log import Record
 from ...vfs.core import Core
 from ...vfs.local_servers import LocalServers
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import Containers
-from ..disconnected.emulator import Made, SentBatch
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +39,7 @@ class HandOver:
     def _accepted(self, records: Sequence[Record]) -> None:
         """The servers have carried out changes as predicted."""
         for record in records:
-            self._local.learn(_request_of(record), record.reply)
+            self._local.learn(record.whole_file_request, record.reply)
 
     def go_on(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
@@ -49,12 +47,10 @@ class HandOver:
         self._reintegrator.go_on()
 
     def hand_over(self) -> None:
-        unsent, stopped = self._reintegrator.hand_over()
-        records = unsent.records
+        records, sent, stopped = self._reintegrator.hand_over()
         if records:
             kept = self._protect(records)
-            changes = [_made(record) for record in records]
-            known = self._local.take_over(changes, SentBatch(unsent.log, unsent.batch, unsent.sent))
+            known = self._local.take_over(records, sent)
             self._metadata.forget(list(known))
             for container in kept:
                 self._keep(container, known.get(container.inode))
@@ -116,17 +112,4 @@ class HandOver:
 
 
 def _has_bytes(record: Record) -> bool:
-    return record.request is None or isinstance(record.request, Publish)
-
-
-def _request_of(record: Record) -> Change[Any]:
-    """The request of a change. For deferred writes it is that of their whole file."""
-    if record.request is not None:
-        return record.request
-    after = record.after[0]
-    return Publish(after.inode, 0, after.size, after.mtime_ns, 0)
-
-
-def _made(record: Record) -> Made:
-    request = _request_of(record)
-    return Made(request, record.time_ns, record.made_inode, record.before, record.after)
+    return isinstance(record.whole_file_request, Publish)

@@ -12,7 +12,7 @@ server has.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -70,6 +70,7 @@ from ....metaserver.state.entries import Reap
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.operations.registry import decide
 from ....metaserver.state.read_requests import READS
+from ...modlog.log import Record, SentBatch
 from . import records
 from .change_log import ChangeLog
 from .local_locks import REQUESTS, LocalLocks
@@ -96,29 +97,6 @@ class Storage(KeyValue, Protocol):
     async def sync(self) -> None:
         """They survive the end of the machine, too."""
         ...
-
-
-class Made(NamedTuple):
-    """A change that was made here under an exclusive promise, and that the servers may not know.
-
-    ``request``: with the number that a new inode has here. A ``Publish`` stands for all changes of
-    bytes. ``before``: its inode as it was, or for a change that removes a name, the inode of that
-    name. ``after``: all inodes that it changes, in the order of the reply.
-    """
-
-    request: Change[Any]
-    time_ns: int
-    made: int
-    before: Attributes | None
-    after: Sequence[Attributes]
-
-
-class SentBatch(NamedTuple):
-    """What was being sent: the first ``changes`` ones, as this batch of a modification log."""
-
-    log: int
-    batch: int
-    changes: int
 
 
 class Emulator:
@@ -442,31 +420,35 @@ class Emulator:
 
     # --- what was changed here while there were servers
 
-    def take_over(self, changes: Sequence[Made], sent: SentBatch) -> list[str]:
+    def take_over(self, changes: Sequence[Record], sent: SentBatch) -> list[str]:
         """This machine answers from now on, and has made these changes before. They get into the
         log as if they were made now. ``sent``: the servers are asked later whether they have
         carried out this batch. What cannot be kept, in words: that would be a bug.
 
         The caller commits. All of them are in one commit, or none."""
         self._agree_with(changes)
-        self.tree.count += sum(bool(change.made) for change in changes)  # by their numbers
+        self.tree.count += sum(bool(change.made_inode) for change in changes)  # by their numbers
         numbers, lost = [], []
         for at, change in enumerate(changes):
             end = self.log.end
             try:
                 self._make_again(change, is_sent=at < sent.changes)
             except TideError as error:
-                lost.append(f"{change.request}: {error}")
+                lost.append(f"{change}: {error}")
             # The log needs no change of an inode without a name.
             numbers.append(end if self.log.end > end else 0)
         of_batch = numbers[: sent.changes]
         if any(of_batch):
-            made = [(one.made, one.made) for one in changes[: sent.changes] if one.made]
+            made = [
+                (one.made_inode, one.made_inode)
+                for one in changes[: sent.changes]
+                if one.made_inode
+            ]
             self.log.send(records.Sending(sent.log, sent.batch, of_batch, made))
         return lost
 
-    def _make_again(self, change: Made, *, is_sent: bool) -> None:
-        request, after = change.request, change.after[0]
+    def _make_again(self, change: Record, *, is_sent: bool) -> None:
+        request, after = change.whole_file_request, change.after[0]
         if isinstance(request, Publish):
             self._store(
                 *(after.inode, after.size, after.stored_bytes, after.mtime_ns, None),
@@ -476,13 +458,13 @@ class Emulator:
             return
         if isinstance(request, RemoveDirectory):
             self.tree.is_empty(after.inode)
-        self._carry_out(request, is_sent=is_sent, time_ns=change.time_ns, number=change.made)
+        self._carry_out(request, is_sent=is_sent, time_ns=change.time_ns, number=change.made_inode)
 
-    def _agree_with(self, changes: Sequence[Made]) -> None:
+    def _agree_with(self, changes: Sequence[Record]) -> None:
         """The changes were made under exclusive promises, so they tell what the servers had before.
         The tree may know less, or something older."""
         seen: set[int] = set()
-        made = {change.made for change in changes}
+        made = {change.made_inode for change in changes}
         names: dict[int, dict[bytes, Named | None]] = {}
         for change in changes:
             if change.before is not None and change.before.inode not in seen:
@@ -491,7 +473,7 @@ class Emulator:
                 if directory not in made:
                     names.setdefault(directory, {}).setdefault(name, found)
             for attributes in change.after:
-                if attributes.inode not in seen and attributes.inode != change.made:
+                if attributes.inode not in seen and attributes.inode != change.made_inode:
                     self._learn(attributes, only_missing=True)
                 seen.add(attributes.inode)
         for directory, wanted in names.items():
@@ -524,7 +506,7 @@ class Emulator:
             raise
 
 
-def _names_before(change: Made) -> list[tuple[tuple[int, bytes], Named | None]]:
+def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]]:
     """The names that a change uses, and what they stood for before."""
     request, before = change.request, change.before
     own = None if before is None else Named(before.inode, before.kind)

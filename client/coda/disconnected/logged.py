@@ -8,13 +8,11 @@ from msgspec.structs import replace
 from ....fs.codec import convert
 from ....fs.messages.base import METHODS, as_sent
 from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
+from ...modlog.log import INODE_FIELDS
 from .records import LoggedChange
 
 Place = tuple[int, bytes]
 """A directory, and a name in it."""
-
-INODE_FIELDS = ("inode", "parent", "new_parent")
-"""The fields of changes that name inodes."""
 
 
 def request_of(change: LoggedChange) -> Change[Any]:

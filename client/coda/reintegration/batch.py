@@ -53,16 +53,10 @@ from ....fs.messages.meta import (
     SetXattr,
     Unlink,
 )
-from ....fs.messages.modlog import (
-    LOGGED,
-    MAKING,
-    BeginLog,
-    LogBegun,
-    Made,
-    Reintegrate,
-    Reintegrated,
-)
+from ....fs.messages.modlog import LOGGED, MAKING, Made, Reintegrated
 from ...file_io.file import File
+from ...modlog.log import renumbered
+from ...modlog.sender import BatchSender
 from ...vfs.core import Core
 from ...wholefile.container import Container, exactly
 from ...wholefile.store import Containers
@@ -70,7 +64,6 @@ from ...wholefile.transfer import Transfers
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
 from ..disconnected.logged import (
-    INODE_FIELDS,
     directories_of,
     inodes_of,
     place_freed_by,
@@ -133,7 +126,7 @@ class Batches:
     ) -> None:
         """``core``: a client that speaks with the servers only."""
         self.limits: Limits | None = None
-        self._meta = core.meta
+        self._sender = BatchSender(core.meta)
         self._claims = claims
         self._containers = containers
         self._local = local
@@ -146,10 +139,6 @@ class Batches:
         self._there = Questions(core.meta)
         self._seen: dict[int, Attributes] = {}
         """Each inode when it was compared."""
-        self._begun: LogBegun | None = None
-        self._next_inode = 0
-        self._batch = 1
-        """The number of the next batch."""
         self._done = 0
         """How many changes have left the log."""
         self._alone: set[int] = set()
@@ -366,20 +355,15 @@ class Batches:
     # --- the batch
 
     async def _send(self, run: Sequence[Item], staged: Mapping[int, File]) -> None:
-        made = sum(bool(item.change.made) for item in run)
-        begun = await self._begin(made)
-        numbers: dict[int, int] = {}
-        for item in run:
-            if item.change.made:
-                numbers[item.change.made] = self._next_inode
-                self._next_inode += 1
+        made = [item.change.made for item in run if item.change.made]
+        numbers = dict(zip(made, await self._sender.reserve(len(made)), strict=True))
         changes, payload = await self._packed(run, staged, numbers)
+        request = self._sender.request(changes)
         sending = Sending(
-            begun.log, self._batch, [item.number for item in run], list(numbers.items())
+            request.log, request.batch, [item.number for item in run], list(numbers.items())
         )
         endangered = {self._numbers.there(inode): inode for inode in _endangered_by(run)}
         touched = {self._numbers.there(inode) for inode in _touched_by(run)}
-        request = Reintegrate(begun.log, self._batch, changes)
         try:
             async with self._claims.on(touched):
                 if not await self._is_as_seen(endangered):
@@ -395,6 +379,7 @@ class Batches:
             if not await self.recover() and error.code is not Code.SESSION_EXPIRED:
                 self._alone.update(sending.changes)  # they say why, each for itself
         else:
+            self._sender.answered(sending.log, sending.batch)
             await self._carried_out(sending, reply)
 
     async def send_group(
@@ -405,14 +390,15 @@ class Batches:
     ) -> bool:
         """Send requests that have the ``effect`` of some changes, while the caller has claimed all
         that they touch; whether the servers have applied them. LAYOUT_CHANGED: a claim was lost."""
-        begun = await self._begin(0)
+        await self._sender.reserve(0)
         time_ns = max(change.time_ns for change in changes.values())
         made = [Made(one.METHOD, list(as_sent(one)), time_ns) for one in requests]
-        sending = Sending(begun.log, self._batch, list(changes), [], effect)
+        request = self._sender.request(made)
+        sending = Sending(request.log, request.batch, list(changes), [], effect)
         self._log.send(sending)
         await self._journal.sync()
         try:
-            reply = await self._claims.send(Reintegrate(begun.log, self._batch, made))
+            reply = await self._claims.send(request)
         except TideError as error:
             if error.code is Code.LAYOUT_CHANGED:  # it was not sent
                 self._log.sent()
@@ -420,6 +406,7 @@ class Batches:
             if not await self.recover():
                 raise
             return True
+        self._sender.answered(sending.log, sending.batch)
         await self._carried_out(sending, reply)
         return not reply.refused
 
@@ -473,15 +460,6 @@ class Batches:
         assert base is not None, "see _is_same"
         return base.attributes
 
-    async def _begin(self, inodes: int) -> LogBegun:
-        """The modification log of this session, with numbers for so many new inodes."""
-        begun = self._begun
-        if begun is None or self._next_inode + inodes > begun.first + begun.count:
-            self._begun = None  # the request may end the log although its reply is lost
-            self._begun = begun = await self._meta.call(BeginLog(0 if begun is None else begun.log))
-            self._next_inode, self._batch = begun.first, 1
-        return begun
-
     # --- the outcome
 
     async def recover(self) -> bool:
@@ -491,29 +469,17 @@ class Batches:
         if sending is None:
             return False
         try:
-            reply = await self._reply_again(sending)
+            reply = await self._sender.probe(sending.log, sending.batch)
         except TideError as error:
             if error.code is not Code.INVALID:
                 raise
             return await self._found(sending)
-        if self._begun is not None and self._begun.log == sending.log:
-            self._batch = sending.batch + 1
-        if reply.refused or reply.versions:
+        if reply is not None:
             await self._carried_out(sending, reply)
             return True
         self._log.sent()
         self._journal.commit()
         return False
-
-    async def _reply_again(self, sending: Sending) -> Reintegrated:
-        """The reply to a batch; an empty one if it was not carried out. Then it never will be,
-        because its number is used up. INVALID: the servers have forgotten the log."""
-        while True:
-            try:
-                return await self._meta.call(Reintegrate(sending.log, sending.batch, []))
-            except TideError as error:
-                if error.code is not Code.SESSION_EXPIRED:
-                    raise
 
     async def _found(self, sending: Sending) -> bool:
         """The servers have forgotten the log. The inodes that a batch has created prove that it was
@@ -569,7 +535,6 @@ class Batches:
             if refused[at].code not in MISSED or number in self._refused:
                 self._alone.add(number)
             self._refused.add(number)
-        self._batch = sending.batch + 1
         self._finish(settled)
 
     async def _group_applied(
@@ -585,7 +550,6 @@ class Batches:
                 self._local, self._numbers, self._there, sending, effect, reply
             )
             self._done += len(sending.changes)
-        self._batch = sending.batch + 1
         self._finish(settled)
 
     def _without_others(self, now: Attributes, own: int) -> Attributes:
@@ -739,8 +703,7 @@ def to_send(
 ) -> Made:
     """A change as the servers carry it out in a batch. ``there``: the servers' number of an inode,
     or the one that it will have."""
-    numbers = {name: getattr(request, name, 0) for name in INODE_FIELDS}
-    request = replace(request, **{name: there(old) for name, old in numbers.items() if old})
+    request = renumbered(request, there)
     inode = 0
     if isinstance(request, MAKING):
         inode = there(change.made)

@@ -1,8 +1,7 @@
 """The emulator gets changes that were made while there were servers, and knows less than these."""
 
 import pytest
-from tidefs.client.coda.disconnected.emulator import Made, SentBatch
-from tidefs.client.modlog.log import attributes_in
+from tidefs.client.modlog.log import Record, SentBatch, attributes_in
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
@@ -19,8 +18,7 @@ def create(name, parent=ROOT):
 def made(cluster, request, before=None):
     """A change with the result that the servers would have."""
     reply = cluster.apply(request)
-    number = 0 if before else reply.attributes.inode
-    return Made(request, START_NS, number, before, attributes_in(reply))
+    return Record(request, b"", START_NS, before, attributes_in(reply))
 
 
 def test_names_are_as_the_changes_say(cluster):
@@ -46,7 +44,7 @@ def test_names_are_as_the_changes_say(cluster):
     ]
     assert offline.emulator.take_over(changes, NOTHING) == []
     assert offline.changes() == ["Create", "Rename", "RemoveDirectory"]
-    assert offline.tree.find(ROOT, b"gone") == changes[0].made
+    assert offline.tree.find(ROOT, b"gone") == changes[0].made_inode
     assert offline.tree.find(ROOT, b"other") == before[b"new"].inode
     assert offline.tree.find(ROOT, b"new") == 0
     assert offline.tree.find(ROOT, b"folder") == 0
@@ -58,7 +56,7 @@ def test_a_batch_that_was_sent_stays_as_it_is(cluster):
     """The servers answer for each of its changes, by its place in the batch."""
     offline = Offline(cluster.state)
     first = made(cluster, create(b"first"))
-    inode = first.made
+    inode = first.made_inode
     changes = [
         first,
         made(cluster, meta.SetAttributes(inode, mode=0o600), first.after[0]),

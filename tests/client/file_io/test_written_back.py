@@ -565,7 +565,7 @@ async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
         for number in range(40):
             with suppress(TideError):
                 await mount.lookup(ROOT, b"%d" % number)
-        mount.vfs.beforehand._numbers, mount.vfs.beforehand._next_inode = None, 0
+        mount.vfs.beforehand._sender.abandon()
         mount.known_to_answer("unlink", ROOT, b"first")
         for number in range(40):
             await mount.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
@@ -578,7 +578,7 @@ async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
 async def test_numbers_are_renewed(autojump_clock, cluster, on_alone, monkeypatch):
     async with on_alone() as mount:
         beforehand = mount.vfs.beforehand
-        beforehand._next_inode = beforehand._numbers.first + beforehand._numbers.count - 2
+        beforehand._sender.next_inode = beforehand._sender._end_inode - 2
         inodes = []
         for number in range(6):
             name = b"%d" % number

@@ -1,0 +1,111 @@
+"""Sends batches of changes to the metaservers, each at most once (`fs/messages/modlog.py`).
+
+The servers keep a record for each sender, its *log*: a range of inode numbers, the number of the
+last batch, and the reply to that batch. The write-back log (`reintegrate.py`) and the offline log
+(`client/coda/reintegration/batch.py`) both use this protocol. For a single batch:
+
+    sender = BatchSender(meta)
+    inodes = await sender.reserve(count)   # begins a log if need be, also for a count of 0
+    request = sender.request(changes)      # a durable caller stores request.log and request.batch
+    try:
+        reply = await meta.call(request, payload)
+    except TideError:
+        reply = await sender.probe(request.log, request.batch)   # None: it was not applied
+    else:
+        sender.answered(request.log, request.batch)
+
+The caller transmits the request, because it decides on the session and the claims. One batch is in
+flight at a time. INVALID from a batch or a probe means that the servers have forgotten the log:
+call ``abandon`` or ``replace_forgotten``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.modlog import BeginLog, LogBegun, Made, Reintegrate, Reintegrated
+from ..servers.interface import MetaServers
+
+
+class BatchSender:
+    """The client's side of one log on the servers, and of its successors."""
+
+    def __init__(self, meta: MetaServers) -> None:
+        self.log = 0
+        """The id of the log; 0: none was begun."""
+        self.batch = 1
+        """The number of the next batch."""
+        self.next_inode = 0
+        """The next unused inode number; 0: there is none until the next ``begin``."""
+        self._first_inode = self._end_inode = 0
+        self._meta = meta
+
+    # --- the log
+
+    async def begin(self) -> None:
+        """Begin a log that replaces the current one, with new inode numbers."""
+        self._use(await self._meta.call(BeginLog(self.log)))
+
+    async def replace_forgotten(self) -> int:
+        """Begin a log for the unsent changes of one that the servers have forgotten. Returns the
+        amount to add to the inode numbers that were taken from the old log."""
+        begun = await self._meta.call(BeginLog(self.log))
+        shift, next_inode = begun.first - self._first_inode, self.next_inode
+        self._use(begun)
+        self.next_inode = next_inode + shift if next_inode else 0
+        return shift
+
+    def _use(self, begun: LogBegun) -> None:
+        self.log, self.batch = begun.log, 1
+        self.next_inode = self._first_inode = begun.first
+        self._end_inode = begun.first + begun.count
+
+    def abandon(self) -> None:
+        """The log is not used any more. The next one does not end it, so it can still be probed."""
+        self.log = self.next_inode = 0
+
+    # --- inode numbers
+
+    def take_inodes(self, count: int) -> None:
+        """So many numbers from ``next_inode`` on are used."""
+        self.next_inode += count
+        if self.next_inode >= self._end_inode:
+            self.next_inode = 0
+
+    async def reserve(self, count: int) -> range:
+        """Numbers for the inodes that the next batch creates, from a new log if need be. No earlier
+        batch may be unanswered."""
+        left = self._end_inode - self.next_inode if self.next_inode else 0
+        if not self.log or count > left:
+            ended = self.log
+            self.abandon()  # the request may end the log although its reply is lost
+            self._use(await self._meta.call(BeginLog(ended)))
+        first = self.next_inode
+        self.take_inodes(count)
+        return range(first, first + count)
+
+    # --- batches
+
+    def request(self, changes: list[Made], overwritten: Sequence[int] = ()) -> Reintegrate:
+        """The next batch. It keeps its number until ``answered``, so it can be sent repeatedly."""
+        assert self.log, "a log was begun"
+        return Reintegrate(self.log, self.batch, changes, list(overwritten))
+
+    def answered(self, log: int, batch: int) -> None:
+        """The number of a batch is used up."""
+        if log == self.log:
+            self.batch = batch + 1
+
+    async def probe(self, log: int, batch: int) -> Reintegrated | None:
+        """The reply to a batch whose outcome is not known, also one of another sender or session.
+        None: it was not applied, and never will be, because the probe has used up its number."""
+        while True:
+            try:
+                reply = await self._meta.call(Reintegrate(log, batch, []))
+            except TideError as error:
+                if error.code is not Code.SESSION_EXPIRED:
+                    raise
+            else:
+                self.answered(log, batch)
+                return reply if reply.refused or reply.versions else None

@@ -1,0 +1,65 @@
+"""``BatchSender`` on its own, against the state machine of the metaservers."""
+
+import pytest
+from tidefs.client.modlog.sender import BatchSender
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
+from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.meta import MakeDirectory
+from tidefs.fs.messages.modlog import BeginLog, Made
+from tidefs.fs.replicated_limits import LOG_INODES_MIN
+from tidefs.tests.client.conftest import FakeMeta
+
+
+@pytest.fixture
+def meta(cluster):
+    return FakeMeta(cluster)
+
+
+async def mkdir_batch(sender, name):
+    (inode,) = await sender.reserve(1)
+    request = MakeDirectory(ROOT, name, 0o755, 0, 0, 0)
+    return sender.request([Made(request.METHOD, list(as_sent(request)), 1, inode=inode)])
+
+
+def names(cluster):
+    return [entry.name for entry in cluster.state.listing(ROOT, 0, 100).entries]
+
+
+async def test_another_sender_recovers_a_lost_reply(autojump_clock, cluster, meta):
+    batch = await mkdir_batch(BatchSender(meta), b"sent")
+    reply = await meta.call(batch)
+    assert await BatchSender(FakeMeta(cluster)).probe(batch.log, batch.batch) == reply
+
+
+async def test_a_probed_batch_cannot_arrive_late(autojump_clock, cluster, meta):
+    sender = BatchSender(meta)
+    late = await mkdir_batch(sender, b"late")
+    assert await sender.probe(late.log, late.batch) is None
+    await meta.call(late)
+    await meta.call(await mkdir_batch(sender, b"next"))
+    assert names(cluster) == [b"next"]
+
+
+async def test_a_used_up_range_begins_another_log(autojump_clock, cluster, meta):
+    sender = BatchSender(meta)
+    await sender.reserve(0)
+    log = sender.log
+    await sender.reserve(sender._end_inode - sender.next_inode)
+    assert not await sender.reserve(0)
+    assert sender.log == log
+    assert len(await sender.reserve(LOG_INODES_MIN)) == LOG_INODES_MIN
+    assert sender.log != log
+
+
+async def test_a_forgotten_log_is_replaced_at_the_same_offset(autojump_clock, cluster, meta):
+    sender = BatchSender(meta)
+    taken = await sender.reserve(3)
+    await meta.call(BeginLog(sender.log))
+    with pytest.raises(TideError) as caught:
+        await sender.probe(sender.log, sender.batch)
+    assert caught.value.code is Code.INVALID
+    shift = await sender.replace_forgotten()
+    assert sender.next_inode == taken.stop + shift
+    reply = await meta.call(await mkdir_batch(sender, b"new"))
+    assert (reply.refused, names(cluster)) == ([], [b"new"])
