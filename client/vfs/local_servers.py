@@ -7,9 +7,9 @@ from typing import Any, Protocol
 from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
-from ..coda.disconnected.emulator import Made, SentBatch
 from ..coda.disconnected.records import Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
+from ..modlog.log import Record, SentBatch
 from ..servers.interface import HeldLocks
 
 
@@ -36,7 +36,7 @@ class LocalServers(Protocol):
         """The servers have carried out a change that was made here first, with this result."""
         ...
 
-    def take_over(self, changes: Sequence[Made], sent: SentBatch) -> dict[int, Attributes]:
+    def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
         """This machine keeps these changes, which were made here first. The first ones may have
         been ``sent``. What the inodes are like after them."""
         ...

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 from tidefs.client.coda.disconnected.change_log import ChangeLog
-from tidefs.client.coda.disconnected.emulator import Emulator, Made, SentBatch
+from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
@@ -13,6 +13,7 @@ from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.coda.reintegration.places import Places
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
+from tidefs.client.modlog.log import Record, SentBatch
 from tidefs.fs.attributes import Attributes
 
 from .mutation import Mutation, all_of, nothing_soon, patching
@@ -44,7 +45,7 @@ def _logs_what_was_not_sent(add: Any) -> Any:
 def _forgets_what_is_sent(take_over: Any) -> Any:
     """When the link goes, a batch in flight is taken for done."""
 
-    def take_over_others(self: Emulator, changes: Sequence[Made], sent: SentBatch) -> list[str]:
+    def take_over_others(self: Emulator, changes: Sequence[Record], sent: SentBatch) -> list[str]:
         return take_over(self, changes[sent.changes :], sent._replace(changes=0))
 
     return take_over_others

@@ -34,7 +34,7 @@ def _gives_up(_tell_anew: Any) -> Any:
         self._lost(self._log.touched(), None)
         while batch := self._log.next_batch():
             self._log.done(batch)
-        self._next_inode, self._numbers = 0, None
+        self._sender.abandon()
 
     return give_up
 

@@ -55,12 +55,13 @@ from ....fs.messages.meta import (
 from ....fs.messages.modlog import BeginLog, Reintegrate
 from ....fs.messages.quotas import ReserveBudgets
 from ....fs.ports.clock import Clock
+from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, then
 from ...servers.interface import HeldLocks, MetaServers, SessionEvents, UnsentChanges
 from ...servers.retryable_errors import opened_inode, opens
 from .connectivity import NS_PER_MS, Connectivity, State
-from .emulator import Emulator, Made, SentBatch, Storage
+from .emulator import Emulator, Storage
 from .inode_numbers import Numbers
 from .records import Origin
 from .replies import Replies
@@ -398,17 +399,17 @@ class DisconnectableServers:
         """The servers have carried out a change that was made here first, with this result."""
         self._replies.append((request, reply))
 
-    def take_over(self, changes: Sequence[Made], sent: SentBatch) -> dict[int, Attributes]:
+    def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
         """No server gets these changes of the mount by its modification log any more; see
         ``Emulator.take_over``. What the inodes are like after them."""
         for change in changes:
-            if change.made:
-                self.numbers.not_there(change.made)
+            if change.made_inode:
+                self.numbers.not_there(change.made_inode)
         for lost in self._emulator.take_over(changes, sent):
             log.error("a change is lost that was done here already: %s", lost)
         for change in changes:
-            if change.made and not self._emulator.log.touches(change.made):
-                self.numbers.forget(change.made)  # it was removed, too
+            if change.made_inode and not self._emulator.log.touches(change.made_inode):
+                self.numbers.forget(change.made_inode)  # it was removed, too
         try:
             self._storage.commit()
         except TideError as error:  # the next commit has them, too
