@@ -55,7 +55,6 @@ class Mode(NamedTuple):
     """The kernel caches no pages, so every read(2) and write(2) comes here."""
     write_through: bool
     """A write is committed before it returns; else at close or fsync, or when much is dirty."""
-    flush_at_close: bool
     promises: bool = False
     """The servers promise attributes, names and bytes, and recall a promise before they change.
     Each read(2) returns one promised version, and each write(2) needs an exclusive promise."""
@@ -85,7 +84,6 @@ MODES: dict[str, Mode] = {
             keep_kernel_cache=False,
             direct_io=True,
             write_through=True,
-            flush_at_close=True,
         ),
         Mode(
             name="nfs",
@@ -97,7 +95,6 @@ MODES: dict[str, Mode] = {
             keep_kernel_cache=True,
             direct_io=False,
             write_through=False,
-            flush_at_close=True,
         ),
         Mode(
             name="strict",
@@ -109,7 +106,6 @@ MODES: dict[str, Mode] = {
             keep_kernel_cache=False,
             direct_io=True,
             write_through=True,
-            flush_at_close=True,
             promises=True,
             write_back=True,
         ),
@@ -123,7 +119,6 @@ MODES: dict[str, Mode] = {
             keep_kernel_cache=False,
             direct_io=True,
             write_through=False,
-            flush_at_close=True,
             promises=True,
             write_back=True,
             sessions=True,
@@ -138,7 +133,6 @@ MODES: dict[str, Mode] = {
             keep_kernel_cache=False,
             direct_io=True,
             write_through=False,
-            flush_at_close=True,
             promises=True,
             write_back=True,
             sessions=True,

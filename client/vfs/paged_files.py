@@ -183,7 +183,7 @@ class PagedFiles:
         self, opened: OpenFile, owner: int | None, *, inherited: bool
     ) -> MaybeAwaitable[None]:
         file = opened.file
-        if not self._mode.flush_at_close or not file.needs_flush or file.has_deferred:
+        if not file.needs_flush or file.has_deferred:
             return None
         if self._metadata.is_unlinked(file.inode):
             return None  # nobody can open it again
