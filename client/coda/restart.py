@@ -37,9 +37,9 @@ from .contents.ancestors import Ancestor, Ancestors
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
+from .disconnected.hoard_list import hoard_entries
 from .disconnected.local import Local, open_local, set_log_aside, stored_files
 from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
-from .hoard.entries import hoard_entries
 
 log = logging.getLogger(__name__)
 

@@ -25,12 +25,12 @@ from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ..disconnected import records
 from ..disconnected.connectivity import State
+from ..disconnected.hoard_list import hoard_entries, put_hoard_entries
 from ..disconnected.local import Local
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
 from .cached_versions import CachedVersions
-from .entries import hoard_entries, put_hoard_entries
 from .members import Members
 from .refresh import Refresher
 from .used_inodes import UsedInodes

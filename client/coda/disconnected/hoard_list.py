@@ -4,9 +4,9 @@ import os
 from collections.abc import Iterable
 
 from ....fs.codec import pack, unpack
-from ..disconnected import records
-from ..disconnected.journal import Journal
-from ..disconnected.records import HoardEntry
+from . import records
+from .journal import Journal
+from .records import HoardEntry
 
 
 def hoard_entries(journal: Journal) -> list[HoardEntry]:
