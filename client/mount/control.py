@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from msgspec.structs import replace
@@ -24,15 +24,12 @@ from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.mount import (
     AddToHoard,
-    ConflictEntries,
-    ConflictEntry,
     ConnectionStatus,
     GetConnection,
     GetPlan,
     GetWalk,
     HoardLine,
     HoardLines,
-    ListConflicts,
     ListHoard,
     ListMissing,
     MissingPaths,
@@ -40,7 +37,6 @@ from ...fs.messages.mount import (
     Plan,
     PlannedChange,
     RemoveFromHoard,
-    SettleConflict,
     StartWalk,
     Walk,
 )
@@ -53,13 +49,11 @@ from ..coda.disconnected.connectivity import Order
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from .clients import Clients
+from .control_conflicts import ConflictControl
+from .control_lists import MountPaths, first_part
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
-PART_MAX_CHARACTERS = 64 * 1024
-"""The texts in one part of a long list. A single path may be longer."""
 PLANNED_AT_ONCE = 200
 
 
@@ -70,14 +64,13 @@ class Control:
         """``root``: the inode at the mount point. ``folder``: of the cache."""
         self._clients = clients
         self._root = root
-        self._folder = folder
         self._walks: _Walks | None = None
+        conflicts = ConflictControl(lambda: self._parts, root, folder)
         self._answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             GetConnection: lambda request: self._status(),
             OrderConnection: self._order,
             GetPlan: self._plan,
-            ListConflicts: self._list_conflicts,
-            SettleConflict: self._settle,
+            **conflicts.answers,
             ListHoard: self._list_hoard,
             AddToHoard: self._add_to_hoard,
             RemoveFromHoard: self._remove_from_hoard,
@@ -174,36 +167,6 @@ class Control:
             len(planned) < PLANNED_AT_ONCE,
         )
 
-    # --- conflicts
-
-    def _list_conflicts(self, request: ListConflicts) -> ConflictEntries:
-        paths = self._paths
-        later = (
-            ConflictEntry(
-                number,
-                one.kind,
-                paths.shown(one.path),
-                paths.shown(one.ours) if one.ours.startswith("/") else "",
-                one.detail,
-                one.time_ns,
-                f"{self._folder}/{one.ours}" if one.ours and not one.ours.startswith("/") else "",
-                f"{self._folder}/{one.base}" if one.base else "",
-            )
-            for number, one in self._parts.local.conflicts.all()
-            if number > request.after
-        )
-        return ConflictEntries(*_part(later, lambda one: one.path + one.ours + one.detail))
-
-    def _settle(self, request: SettleConflict) -> Done:
-        local, ancestors = self._parts.local, self._parts.containers.ancestors
-        conflict = local.conflicts.get(request.number)
-        if conflict is None or not local.conflicts.resolved(request.number):
-            raise TideError(Code.NO_ENTRY, f"conflict {request.number}")
-        local.journal.commit()
-        if ancestors is not None and conflict.base not in local.conflicts.bases():
-            ancestors.release(conflict.base)
-        return Done()
-
     # --- the hoard
 
     def _hoard(self) -> Hoard:
@@ -215,8 +178,8 @@ class Control:
         return self._walks
 
     @property
-    def _paths(self) -> _Paths:
-        return _Paths(self._parts.local.tree.path(self._root).rstrip("/"))
+    def _paths(self) -> MountPaths:
+        return MountPaths(self._parts.local.tree.path(self._root).rstrip("/"))
 
     def _list_hoard(self, request: ListHoard) -> HoardLines:
         paths = self._paths
@@ -224,7 +187,7 @@ class Control:
             HoardLine(paths.shown(one.path), one.priority, one.recursive)
             for one in islice(self._hoard().all(), request.after, None)
         )
-        return HoardLines(*_part(lines, lambda one: one.path))
+        return HoardLines(*first_part(lines, lambda one: one.path))
 
     def _add_to_hoard(self, request: AddToHoard) -> Done:
         path = self._paths.inside(request.path)
@@ -238,7 +201,7 @@ class Control:
 
     def _list_missing(self, request: ListMissing) -> MissingPaths:
         missing = islice(self._walking.missing, request.after, None)
-        return MissingPaths(*_part(missing, str))
+        return MissingPaths(*first_part(missing, str))
 
 
 class _Walks:
@@ -289,43 +252,6 @@ class _Walks:
             len(walked.missing),
             running=True,
         )
-
-
-class _Paths:
-    """Paths within the mount, and in the file system, of which it may show a part only."""
-
-    def __init__(self, root: str) -> None:
-        """``root``: the path of the mount's root; empty for that of the file system."""
-        self._root = root
-
-    def inside(self, path: str) -> str:
-        """In the file system. NOT_SUPPORTED when it is not known where the mount's root is."""
-        if self._root and not self._root.startswith("/"):
-            raise TideError(
-                Code.NOT_SUPPORTED,
-                "this mount shows one volume only; paths can be kept with a mount of the whole file"
-                " system",
-            )
-        return (self._root + path).rstrip("/") or "/"
-
-    def shown(self, path: str) -> str:
-        """Within the mount."""
-        if self._root and (path + "/").startswith(self._root + "/"):
-            return path[len(self._root) :] or "/"
-        return path
-
-
-def _part(items: Iterable[T], text: Callable[[T], str]) -> tuple[list[T], bool]:
-    """As many items as fit into one reply, and whether these are all."""
-    part: list[T] = []
-    characters = 0
-    rest: Iterator[T] = iter(items)
-    for item in rest:
-        characters += len(text(item))
-        part.append(item)
-        if characters >= PART_MAX_CHARACTERS:
-            return part, False
-    return part, True
 
 
 async def _reply_later(incoming: Incoming, reply: Awaitable[Message]) -> None:
