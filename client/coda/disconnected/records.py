@@ -24,6 +24,7 @@ that are empty in a client:
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
+| 0xe4                   | the number of the next conflict                                   |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -51,6 +52,7 @@ XATTRS = b"X"
 FILE_SET = b"\xe0"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
+NEXT_CONFLICT = b"\xe4"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
