@@ -2,8 +2,8 @@
 
 They connect to a Unix socket beside the mount's status file. Only the user who has mounted can open
 it. The messages are in `fs/messages/mount.py`. Who connects gets answers only; what a command does
-to files it does through the mount, with the rights of its user. A request for a snapshot is
-passed on to the leader, which that user can also ask directly.
+to files it does with the rights of its user, through the mount or by `control_conflicts.py`. A
+request for a snapshot is passed on to the leader, which that user can also ask directly.
 """
 
 from __future__ import annotations

@@ -1,13 +1,36 @@
 """Answers the requests of ``tidefs conflicts`` (`control.py`)."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import islice
 from typing import Any
+
+import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Done, Message, Request
-from ...fs.messages.mount import ConflictEntries, ConflictEntry, ListConflicts, SettleConflict
+from ...fs.messages.mount import (
+    ChangeNames,
+    ConflictEntries,
+    ConflictEntry,
+    ConflictState,
+    InspectConflict,
+    ListConflicts,
+    NamesChanged,
+    ReplaceContent,
+    SettleConflict,
+)
 from ..client import Disconnection
+from ..coda.disconnected.conflicts import Conflict
+from ..coda.disconnected.salvage import ASIDE
+from ..coda.resolution.inspection import Inspector, Versions, shown
+from ..coda.resolution.locator import Locator
 from .control_lists import MountPaths, first_part
+
+LISTED_AT_ONCE = 100
+LOCATE_MS = 1_500
+"""The time for finding the current paths in one part of the list. If the servers do not answer in
+that time, the part has the recorded paths."""
 
 
 class ConflictControl:
@@ -19,34 +42,74 @@ class ConflictControl:
         self._root = root
         self._folder = folder
         self.answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
-            ListConflicts: self._list_conflicts,
+            ListConflicts: self._list,
             SettleConflict: self._settle,
+            InspectConflict: self._inspect,
+            ChangeNames: self._change_names,
+            ReplaceContent: self._replace_content,
         }
 
-    def _list_conflicts(self, request: ListConflicts) -> ConflictEntries:
-        paths = MountPaths(self._parts().local.tree.path(self._root).rstrip("/"))
-        later = (
-            ConflictEntry(
-                number,
-                one.kind,
-                paths.shown(one.path),
-                paths.shown(one.ours) if one.ours.startswith("/") else "",
-                one.detail,
-                one.time_ns,
-                f"{self._folder}/{one.ours}" if one.ours and not one.ours.startswith("/") else "",
-                f"{self._folder}/{one.base}" if one.base else "",
-            )
-            for number, one in self._parts().local.conflicts.all()
-            if number > request.after
-        )
-        return ConflictEntries(*first_part(later, lambda one: one.path + one.ours + one.detail))
+    async def _list(self, request: ListConflicts) -> ConflictEntries:
+        conflicts = list(islice(self._parts().local.conflicts.all(request.after), LISTED_AT_ONCE))
+        inspector, entries = self._inspector(), []
+        with trio.move_on_after(LOCATE_MS / 1000):
+            for number, conflict in conflicts:
+                versions = None
+                with suppress(TideError):  # offline, or without access: the recorded paths
+                    versions = await inspector.versions(conflict)
+                entries.append(self._entry(number, conflict, versions))
+        entries = entries or [self._entry(*one, None) for one in conflicts]
+        part, _ = first_part(entries, lambda one: one.path + one.ours + one.detail)
+        return ConflictEntries(part, len(part) == len(conflicts) < LISTED_AT_ONCE)
+
+    async def _inspect(self, request: InspectConflict) -> ConflictState:
+        conflict, inspector = self._conflict(request.number), self._inspector()
+        versions = await inspector.versions(conflict)
+        entry = self._entry(request.number, conflict, versions)
+        return await inspector.state(conflict, versions, entry, self._folder)
 
     def _settle(self, request: SettleConflict) -> Done:
         local, ancestors = self._parts().local, self._parts().containers.ancestors
-        conflict = local.conflicts.get(request.number)
-        if conflict is None or not local.conflicts.resolved(request.number):
-            raise TideError(Code.NO_ENTRY, f"conflict {request.number}")
+        conflict = self._conflict(request.number)
+        local.conflicts.resolved(request.number)
         local.journal.commit()
         if ancestors is not None and conflict.base not in local.conflicts.bases():
             ancestors.release(conflict.base)
         return Done()
+
+    async def _change_names(self, request: ChangeNames) -> NamesChanged:
+        return NamesChanged(await self._parts().guarded.change_names(request.changes))
+
+    async def _replace_content(self, request: ReplaceContent) -> Done:
+        directory, _, name = request.source.partition("/")
+        if directory != ASIDE or "/" in name:
+            raise TideError(Code.INVALID, f"{request.source} is not a file in {ASIDE}/")
+        await self._parts().guarded.replace_content(request.file, request.source)
+        return Done()
+
+    def _conflict(self, number: int) -> Conflict:
+        conflict = self._parts().local.conflicts.get(number)
+        if conflict is None:
+            raise TideError(Code.NO_ENTRY, f"conflict {number}")
+        return conflict
+
+    def _in_mount(self, path: str) -> str:
+        return MountPaths(self._parts().local.tree.path(self._root).rstrip("/")).shown(path)
+
+    def _inspector(self) -> Inspector:
+        parts = self._parts()
+        parts.servers.catch_up()
+        locator = Locator(parts.servers, parts.local.tree, self._root)
+        return Inspector(parts.servers, locator, self._in_mount)
+
+    def _entry(self, number: int, conflict: Conflict, versions: Versions | None) -> ConflictEntry:
+        path = self._in_mount(conflict.path)
+        ours = "" if conflict.kept else self._in_mount(conflict.ours)
+        if versions is not None:
+            path = shown(versions.name.path) or path
+            ours = ours if versions.copy is None else shown(versions.copy.path) or ours
+        return ConflictEntry(
+            *(number, conflict.kind, path, ours, conflict.detail, conflict.time_ns),
+            f"{self._folder}/{conflict.kept}" if conflict.kept else "",
+            f"{self._folder}/{conflict.base}" if conflict.base else "",
+        )

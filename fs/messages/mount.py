@@ -113,6 +113,102 @@ class SettleConflict(Request[Done]):
     number: int
 
 
+class Located(Message):
+    """A name, and the inode that has it now, with the inode numbers of the mount.
+
+    ``path`` is empty if the name cannot be found. ``inode`` is 0 if nothing has the name, and
+    ``directory`` is 0 if its parent does not exist either.
+    """
+
+    path: bytes = b""
+    directory: int = 0
+    name: bytes = b""
+    inode: int = 0
+    kind: int = 0
+    """The value of a ``Kind`` in `fs/attributes.py`."""
+    data_version: int = 0
+    links: int = 0
+    size: int = 0
+
+
+class Companion(Message):
+    """The files with one suffix in the two sets of a conflict."""
+
+    theirs: Located
+    ours: Located
+
+
+class RefusedChange(Message):
+    """A change that can be applied again (``Redo`` in `client/coda/disconnected/conflicts.py`)."""
+
+    action: str
+    mode: int
+    uid: int
+    gid: int
+    link: bytes
+    to: Located
+
+
+class ConflictState(Message):
+    """The current state of the versions in a conflict.
+
+    ``name``: the name in conflict. ``copy``: the name of this machine's version in the mount, which
+    equals ``name`` if others have removed their version; None: there is no such version.
+    ``changes``: a sentence for each difference from the recorded versions, and for each version
+    that cannot be verified. ``cache``: the cache directory of the mount.
+    """
+
+    entry: ConflictEntry
+    name: Located
+    copy: Located | None
+    companions: list[Companion]
+    refused: RefusedChange | None
+    changes: list[str]
+    cache: str
+    has_our_version: bool = False
+    """``name`` has this machine's version already, which was moved there."""
+    is_copy_removed: bool = False
+    """This machine's version has been deleted."""
+
+
+@method(0x0512)
+class InspectConflict(Request[ConflictState]):
+    """Find the versions of a conflict. NO_ENTRY if it is not on the list."""
+
+    number: int
+
+
+class NameChange(Message):
+    """Rename ``source`` to ``target``; None: remove it."""
+
+    source: Located
+    target: Located | None = None
+
+
+class NamesChanged(Message):
+    """``is_applied`` False: the mount logs its changes at present, so nothing was done. The caller
+    makes the changes through the mount, and reintegration checks the versions."""
+
+    is_applied: bool
+
+
+@method(0x0513)
+class ChangeNames(Request[NamesChanged]):
+    """Apply the changes in order, if all names still have these inodes and all files these
+    versions. Otherwise LAYOUT_CHANGED."""
+
+    changes: list[NameChange]
+
+
+@method(0x0514)
+class ReplaceContent(Request[Done]):
+    """Atomically give a file the bytes of ``source``, a path relative to the cache directory.
+    LAYOUT_CHANGED if the file has another version."""
+
+    file: Located
+    source: str
+
+
 class HoardLine(Message):
     """One line of the hoard database."""
 

@@ -6,13 +6,15 @@ Pure.
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 
 import msgspec
 from msgspec.structs import replace
 
-from ....fs.codec import pack
+from ....fs.attributes import Attributes
+from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from . import records
@@ -34,10 +36,46 @@ class Kind(StrEnum):
 LOST = "a file that was lost when this machine stopped"
 
 
+class Place(msgspec.Struct, array_like=True, frozen=True):
+    """A name in a directory, by the servers' number of the directory. If the servers have refused
+    to create the parent, ``directory`` is the nearest ancestor that exists, and ``name`` is a
+    relative path."""
+
+    directory: int
+    name: bytes
+
+
+class Action(StrEnum):
+    """The kinds of refused changes that can be applied again."""
+
+    WRITE = "write"
+    MKDIR = "mkdir"
+    SYMLINK = "symlink"
+    REMOVE = "remove"
+    MOVE = "move"
+
+
+class Redo(msgspec.Struct, array_like=True, frozen=True):
+    """A refused change. ``mode``, ``uid`` and ``gid``: of a new inode. ``link``: the target of a
+    symbolic link. ``to``: the new name of a rename, and ``replaces``: what had that name."""
+
+    action: str
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    link: bytes = b""
+    to: Place | None = None
+    replaces: Attributes | None = None
+
+
 class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """One conflict. ``path``: the file or directory, as this machine knew it. ``ours``: where this
     machine's version is; without a slash at its beginning it is in the folder of the cache, because
-    the servers did not take it; empty: there is none. ``detail``: a sentence for people."""
+    the servers did not take it; empty: there is none. ``detail``: a sentence for people.
+
+    Paths in the mount are for display, and become outdated. Places and versions identify the files,
+    with the servers' inode numbers. Records of release 0.2, and those of damage, have only paths.
+    """
 
     kind: str
     path: str
@@ -48,23 +86,54 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     base: str = ""
     """Where the common ancestor of both versions is, in the folder of the cache; empty: it was not
     kept."""
+    unused: str = ""
+    """Some existing journals have a string in this position."""
+    place: Place | None = None
+    """The name in conflict."""
+    their_version: Attributes | None = None
+    our_place: Place | None = None
+    """The name of this machine's version on the servers. Equal to ``place`` if others have removed
+    their version."""
+    our_version: Attributes | None = None
+    companions: list[bytes] = []
+    """The suffixes of the files that form a set with each version, such as ``-wal``."""
+    redo: Redo | None = None
+    is_pending: bool = False
+    """Later changes in the log may still change this machine's version."""
+    is_moved: bool = False
+    """A later change in the log has renamed or removed this machine's version."""
+    their_digest: int = 0
+    our_digest: int = 0
+    """The versions of the companions, or of everything in a directory; 0: not recorded."""
+
+    @property
+    def kept(self) -> str:
+        """The file in the cache directory that has this machine's version; empty: there is none."""
+        return "" if self.our_place or self.ours.startswith("/") else self.ours
 
 
 class Conflicts:
-    """All unresolved conflicts, by number."""
+    """All unresolved conflicts, by number. A number is never used twice."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
-        self._next = 1 + max((number for number, _ in self.all()), default=0)
+        packed = kv.get(records.NEXT_CONFLICT)
+        self._next = 1 if packed is None else int(unpack(packed))
+        self._index: dict[tuple[object, ...], dict[int, None]] = {}
+        """The numbers of the conflicts, by each of their ``_index_keys``."""
+        self._bases: Counter[str] = Counter()
+        for number, conflict in self.all():
+            self._next = max(self._next, number + 1)
+            self._enter(number, conflict)
 
-    def all(self) -> Iterator[tuple[int, Conflict]]:
-        """The conflicts with their numbers, the oldest first."""
-        for key, packed in self._kv.scan(records.CONFLICT):
+    def all(self, after: int = 0) -> Iterator[tuple[int, Conflict]]:
+        """The conflicts with higher numbers than ``after``, the oldest first."""
+        for key, packed in self._kv.scan(records.CONFLICT, keys.numbered(records.CONFLICT, after)):
             yield keys.last_number(key), decoded(Conflict, packed)
 
     def bases(self) -> set[str]:
         """The common ancestors that are needed."""
-        return {conflict.base for _, conflict in self.all()} - {""}
+        return set(self._bases) - {""}
 
     def get(self, number: int) -> Conflict | None:
         """The conflict with this number."""
@@ -72,19 +141,83 @@ class Conflicts:
         return None if packed is None else decoded(Conflict, packed)
 
     def add(self, conflict: Conflict, also: Iterable[str] = ()) -> int:
-        """Put a conflict on the list; its number. One of the same kind, path and ``ours`` is
-        replaced: the change was carried out a second time, or there was more to say. ``also``:
-        files in the folder of the cache that it tells of, beside ``ours``."""
-        for path in {conflict.ours, *also}:
-            if path and not path.startswith("/"):
-                self._kv.put(records.TOLD + path.encode(), b"")
-        same = [number for number, one in self.all() if _key(one) == _key(conflict)]
-        if same:
-            number = same[0]
-        else:
+        """Put a conflict on the list; its number. ``also``: files in the folder of the cache that
+        it tells of, beside ``ours``."""
+        for path in {conflict.kept, *also} - {""}:
+            self._kv.put(records.TOLD + path.encode(), b"")
+        number = self._superseded(conflict)
+        if not number:
             number, self._next = self._next, self._next + 1
-        self._kv.put(keys.numbered(records.CONFLICT, number), pack(conflict))
+        self.put(number, conflict)
         return number
+
+    def _superseded(self, new: Conflict) -> int:
+        """The conflict that a new one replaces; 0: none. That is the same conflict, if a change was
+        applied twice; or the refusal that the kept bytes belong to; or an earlier save of the same
+        file, which the next save has turned into a backup."""
+        wanted = [_identity(new)]
+        if new.kept and new.kind == Kind.REFUSED:
+            wanted.append(_identity(replace(new, ours="")))
+        if new.our_place is not None:
+            wanted.append(("moved", new.place))
+        return next((number for key in wanted for number in self._index.get(key, ())), 0)
+
+    def has_version(self, path: str) -> bool:
+        """Whether a conflict of this path has a version of this machine."""
+        return ("version", path) in self._index
+
+    def put(self, number: int, conflict: Conflict) -> None:
+        """Store a conflict under a number."""
+        self.resolved(number)
+        self._kv.put(keys.numbered(records.CONFLICT, number), pack(conflict))
+        self._enter(number, conflict)
+
+    def resolved(self, number: int) -> bool:
+        """Take a conflict off the list; whether it was there."""
+        conflict = self.get(number)
+        if conflict is None:
+            return False
+        self._kv.put(records.NEXT_CONFLICT, pack(self._next))
+        for key in _index_keys(conflict):
+            del self._index[key][number]
+            if not self._index[key]:
+                del self._index[key]
+        self._bases[conflict.base] -= 1
+        if not self._bases[conflict.base]:
+            del self._bases[conflict.base]
+        return self._kv.delete(keys.numbered(records.CONFLICT, number))
+
+    def _enter(self, number: int, conflict: Conflict) -> None:
+        for key in _index_keys(conflict):
+            self._index.setdefault(key, {})[number] = None
+        self._bases[conflict.base] += 1
+
+    def _find(self, *key: object) -> list[tuple[int, Conflict]]:
+        found = ((number, self.get(number)) for number in self._index.get(key, ()))
+        return [(number, conflict) for number, conflict in found if conflict is not None]
+
+    # --- later changes in the log
+
+    def moved(self, copy: Place, to: Place | None, path: str) -> None:
+        """This machine's version has another name and path; None and empty: it was removed."""
+        for number, conflict in self._find("copy", copy):
+            self.put(number, replace(conflict, ours=path, our_place=to, is_moved=True))
+
+    def replaced(self, copy: Place, version: Attributes) -> None:
+        """A change of this machine has given the name of its version to this inode."""
+        for number, conflict in self._find("copy", copy):
+            self.put(number, replace(conflict, our_version=version, is_pending=True))
+
+    def sent(self, version: Attributes) -> None:
+        """The servers have all logged changes of an inode, which have led to this version."""
+        for number, conflict in self._find("inode", version.inode):
+            self.put(number, replace(conflict, our_version=version))
+
+    def pending(self) -> list[int]:
+        """The conflicts with ``is_pending``."""
+        return list(self._index.get(("pending",), ()))
+
+    # --- files in the cache directory
 
     def told(self) -> list[str]:
         """The files that are kept for people, as far as conflicts have told of them."""
@@ -101,7 +234,7 @@ class Conflicts:
                 if detail != conflict.detail:
                     ours = "" if conflict.ours == path else conflict.ours
                     left = replace(conflict, ours=ours, detail=detail)
-                    self._kv.put(keys.numbered(records.CONFLICT, number), pack(left))
+                    self.put(number, left)
 
     def untold(self, paths: Iterable[str]) -> list[str]:
         """Those of all files that are kept for people of which no conflict has ever told: the
@@ -112,18 +245,20 @@ class Conflicts:
                 self._kv.delete(key)  # a person has removed the file
         return sorted(there.values())
 
-    def moved(self, ours: str, path: str) -> None:
-        """This machine's version is at another path now; empty: it was removed."""
-        for number, conflict in list(self.all()):
-            if conflict.ours == ours:
-                moved = replace(conflict, ours=path)
-                self._kv.put(keys.numbered(records.CONFLICT, number), pack(moved))
 
-    def resolved(self, number: int) -> bool:
-        """Take a conflict off the list; whether it was there."""
-        return self._kv.delete(keys.numbered(records.CONFLICT, number))
+def _identity(conflict: Conflict) -> tuple[object, ...]:
+    return "same", conflict.kind, conflict.path, conflict.place, conflict.ours
 
 
-def _key(conflict: Conflict) -> tuple[str, str, str]:
-    is_one_of_many = conflict.ours.startswith("/") or conflict.kind == Kind.DAMAGED
-    return conflict.kind, conflict.path, conflict.ours if is_one_of_many else ""
+def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:
+    yield _identity(conflict)
+    if conflict.ours:
+        yield "version", conflict.path
+    if conflict.is_moved:
+        yield "moved", conflict.place
+    elif conflict.our_place is not None:
+        yield "copy", conflict.our_place
+    if conflict.is_pending:
+        yield ("pending",)
+        if conflict.our_version is not None:
+            yield "inode", conflict.our_version.inode

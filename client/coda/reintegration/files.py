@@ -15,7 +15,7 @@ from ..disconnected.inode_numbers import Numbers
 from ..disconnected.records import LoggedChange, NewFile
 from ..disconnected.tree import Tree
 from .attributes import may_still_write, with_old_bytes
-from .places import Places
+from .places import Made, Places
 from .remote import Remote
 from .upload import Appended, Uploads
 
@@ -79,12 +79,11 @@ class Files:
             is_same,
         )
         if made.name != request.name:
-            path, ours = self._places.path(*place), self._places.path(place[0], made.name)
             if place in self._contested:
                 base = self._contested[place]
-                self._places.report(Why.UPDATE_UPDATE, path, CHANGED_TOO, ours, base)
+                self._places.report(Why.UPDATE_UPDATE, place, CHANGED_TOO, ours=made, base=base)
             else:
-                self._places.report(Why.NAME_NAME, path, TAKEN, ours)
+                self._places.report(Why.NAME_NAME, place, TAKEN, ours=made)
         self._numbers.add(inode, made.attributes.inode)
         there = made.attributes
         if sent is not None and there.inode == sent.attributes.inode:
@@ -166,10 +165,9 @@ class Files:
         known = self._tree.inode(inode)
         if known is None or not known.links:
             return
-        path = self._places.path_of(inode)
-        if not self._places.is_kept(path):
+        if not self._places.is_kept(inode):
             lost = "what was written here is not on this machine any more: its cache was damaged"
-            self._places.report(Why.REFUSED, path, lost)
+            self._places.report(Why.REFUSED, self._places.place(inode), lost)
 
     async def append(self, inode: int, there: Attributes, old: int) -> Attributes | None:
         """Merge what both have appended to a file, if they have done nothing else. The version on
@@ -205,22 +203,23 @@ class Files:
         """Put this machine's version of a file beside that of the others. Later changes go there,
         too."""
         theirs, base = self._numbers.there(inode), await self.ancestor(inode)
-        path, ours = await self._place_beside(inode, *self._places.place(inode))
+        place = self._places.place(inode)
+        ours = await self._place_beside(inode, *place)
         self._numbers.add(self._log.next_inode(), theirs)  # two files have two numbers here, too
-        self._places.report(why, path, detail, ours, base)
+        self._places.report(why, place, detail, ours=ours, base=base)
 
     async def revive(self, inode: int, parent: int, name: bytes) -> None:
         """Others have removed a file that was changed here: it stays, under its name if that is
         free."""
         base = await self.ancestor(inode)
-        path, ours = await self._place_beside(inode, parent, name)
-        if ours == path:
-            self._places.report(Why.UPDATE_REMOVE, path, REMOVED, ours)
-        elif ours:
-            self._places.report(Why.UPDATE_UPDATE, path, CHANGED_TOO, ours, base)
+        ours, place = await self._place_beside(inode, parent, name), (parent, name)
+        if ours is not None and ours.name == name:
+            self._places.report(Why.UPDATE_REMOVE, place, REMOVED, ours=ours)
+        elif ours is not None:
+            self._places.report(Why.UPDATE_UPDATE, place, CHANGED_TOO, ours=ours, base=base)
 
-    async def _place_beside(self, inode: int, parent: int, name: bytes) -> tuple[str, str]:
-        """The path of a name, and that of this machine's version; empty: others have the same."""
+    async def _place_beside(self, inode: int, parent: int, name: bytes) -> Made | None:
+        """This machine's version on the servers; None: others have the same under the name."""
         known = self._tree.inode(inode)
         assert known is not None, "it was changed here"
         home = await self._places.home(parent)
@@ -237,9 +236,8 @@ class Files:
         )
         self._numbers.add(inode, made.attributes.inode)
         self._places.learn(inode, made.attributes, (parent, name), bytes_too=True)
-        path, ours = self._places.path(parent, name), self._places.path(parent, made.name)
         is_ours = made.is_new or made.attributes.mtime_ns == self._mtime_ns(inode)
-        return path, ours if is_ours or ours != path else ""
+        return made if is_ours or made.name != name else None
 
 
 async def copy_xattrs(meta: MetaServers, tree: Tree, inode: int, there: int) -> None:

@@ -25,7 +25,6 @@ from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
-from ....fs.ids import ROOT
 from ....fs.messages.meta import (
     Change,
     Create,
@@ -51,7 +50,8 @@ from ..disconnected.records import LoggedChange
 from .attributes import merged
 from .claims import Claims
 from .files import CHANGED_TOO, REMOVED, TAKEN, Files
-from .places import Places, is_directory
+from .places import Made, Places, is_directory
+from .refusals import report_refused
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
 
@@ -72,19 +72,6 @@ OUTDATED = frozenset(
 )
 """Others have changed what was just looked at: look again."""
 ANOTHER_NAME = "removed its other names"
-_SAID = {
-    Create: "it could not be created",
-    MakeDirectory: "the directory could not be created",
-    MakeSymlink: "the link could not be created",
-    Link: "another name could not be made for it",
-    Unlink: "it could not be removed",
-    RemoveDirectory: "the directory could not be removed",
-    Rename: "it could not be moved",
-    SetAttributes: "its attributes could not be changed",
-    SetXattr: "its extended attributes could not be changed",
-    RemoveXattr: "its extended attributes could not be changed",
-    Publish: "what was written could not be stored",
-}
 
 
 class Merger:
@@ -149,22 +136,12 @@ class Merger:
                     continue
                 attempt += 1
                 if error.code not in OUTDATED or attempt == ATTEMPTS_MAX:
-                    await self._refused(request, change, error)
+                    await report_refused(self._places, self._uploads, request, change, error)
                     return False
                 await trio.sleep(PAUSE_MS / 1000 * 2**attempt)
             else:
                 self._uploads.done()
                 return True
-
-    async def _refused(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
-        """Put a change on the list, with the bytes that it has."""
-        if isinstance(request, Create | MakeDirectory | MakeSymlink | Link):
-            path = self._places.path(request.parent, request.name)
-            self._places.refused(change.made, (request.parent, request.name))
-        else:
-            path = self._places.path_of(change.target or getattr(request, "inode", ROOT))
-        kept = await self._uploads.keep(request.inode) if isinstance(request, Publish) else ""
-        self._places.report(Why.REFUSED, path, f"{_SAID[type(request)]}: {error}", kept)
 
     # --- new names
 
@@ -205,15 +182,14 @@ class Merger:
             return attributes
 
         made = await self._places.made(request.parent, home, request.name, make, is_same)
-        self._report_taken(request.parent, request.name, made.name)
+        self._report_taken(request.parent, request.name, made)
         self._numbers.add(change.made, made.attributes.inode)
         place = request.parent, request.name
         self._places.learn(change.made, made.attributes, place, bytes_too=True)
 
-    def _report_taken(self, parent: int, name: bytes, free: bytes) -> None:
-        if free != name:
-            path, ours = self._places.path(parent, name), self._places.path(parent, free)
-            self._places.report(Why.NAME_NAME, path, TAKEN, ours)
+    def _report_taken(self, parent: int, name: bytes, made: Made) -> None:
+        if made.name != name:
+            self._places.report(Why.NAME_NAME, (parent, name), TAKEN, ours=made)
 
     async def _link(self, request: Link, change: LoggedChange) -> None:
         inode = await self._remote.attributes(request.inode)
@@ -233,7 +209,7 @@ class Merger:
             return there.inode == inode.inode
 
         made = await self._places.made(request.parent, home, request.name, make, is_same)
-        self._report_taken(request.parent, request.name, made.name)
+        self._report_taken(request.parent, request.name, made)
         self._places.learn(request.inode, made.attributes)
 
     async def _revive(self, inode: int, parent: int, name: bytes) -> None:
@@ -247,7 +223,7 @@ class Merger:
             await self._places.make_again(inode, parent, name)
         else:
             detail = "others have removed it, and this machine has no copy"
-            self._places.report(Why.UPDATE_REMOVE, self._places.path(parent, name), detail)
+            self._places.report(Why.UPDATE_REMOVE, (parent, name), detail)
 
     # --- removed names
 
@@ -268,10 +244,10 @@ class Merger:
             if there is not None and self._is_loss(change.target, there):
                 others = "changed it" if self._is_changed(change.target, there) else ANOTHER_NAME
                 detail = f"it was removed here, and others have {others}: it stays"
-                await self._note_stays(place, detail, change.target)
+                await self._note_stays(place, detail, change.target, there)
                 return
             reply = await self._claims.send(Unlink(directory.inode, name))
-        self._places.moved(*place, "")
+        self._places.moved(*place, None)
         self._places.learn_directory(request.parent, reply.parent)
         self._places.learn(change.target, reply.attributes)
 
@@ -301,7 +277,7 @@ class Merger:
             if self._tree.find(request.parent, request.name) == self._numbers.here(there.inode):
                 return  # a later change, which the servers have already, has put it there
             detail = "it was removed here, and others have put something else there: it stays"
-            await self._note_stays((request.parent, request.name), detail, change.target)
+            await self._note_stays((request.parent, request.name), detail, change.target, there)
             return
         now = await self._remote.attributes(change.target)
         if now is None or change.target in self._left:
@@ -310,11 +286,13 @@ class Merger:
                 await self._places.lost_name(change.target)
             return
         if now.links >= self._places.before(change.target, now).links:
-            path = self._places.path(request.parent, request.name)
+            place = request.parent, request.name
             detail = "it was removed here, and others have moved it: it stays"
-            self._places.report(Why.REMOVE_UPDATE, path, detail)
+            self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=now)
 
-    async def _note_stays(self, place: tuple[int, bytes], detail: str, removed: int) -> None:
+    async def _note_stays(
+        self, place: tuple[int, bytes], detail: str, removed: int, there: Attributes
+    ) -> None:
         """What has a name stays there, though it was ``removed`` here. If a later change gives the
         name to another file, that one is in conflict with it: so programs save files."""
         # The directory lacks the name here, and later changes must not rely on that.
@@ -322,7 +300,7 @@ class Merger:
         if self._is_used_later(place):
             await self._files.contest(place, removed)
         else:
-            self._places.report(Why.REMOVE_UPDATE, self._places.path(*place), detail)
+            self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=there)
 
     def _is_used_later(self, place: tuple[int, bytes]) -> bool:
         """Whether a change in the log makes this name."""
@@ -348,9 +326,9 @@ class Merger:
                 if error.code is not Code.NOT_EMPTY:
                     raise
                 detail = "it was removed here, and others have changed what is in it: it stays"
-                await self._note_stays(place, detail, change.target)
+                await self._note_stays(place, detail, change.target, there)
                 return
-        self._places.moved(*place, "")
+        self._places.moved(*place, None)
         self._places.learn_directory(request.parent, reply.parent)
         self._places.learn(change.target, reply.attributes)
 
@@ -384,7 +362,7 @@ class Merger:
                 raise
             new = self._places.path(request.new_parent, request.new_name)
             detail = f"it was moved to {new} here, and others have moved that into it: it stays"
-            self._places.report(Why.MOVED, self._places.path(*old), detail)
+            self._places.report(Why.MOVED, old, detail)
 
     async def _move(
         self, request: Rename, change: LoggedChange, source: int, home: int, moved: Attributes
@@ -426,14 +404,11 @@ class Merger:
             self._places.learn(change.target, appended or made.attributes, new, bytes_too=True)
         elif made.name == new[1]:
             if change.displaced and await self._remote.attributes(change.displaced) is None:
-                path = self._places.path(*new)
-                self._places.report(Why.UPDATE_REMOVE, path, REMOVED, path)
+                self._places.report(Why.UPDATE_REMOVE, new, REMOVED, ours=made)
+        elif change.displaced:
+            self._places.report(Why.UPDATE_UPDATE, new, CHANGED_TOO, ours=made, base=base)
         else:
-            path, ours = self._places.path(*new), self._places.path(new[0], made.name)
-            if change.displaced:
-                self._places.report(Why.UPDATE_UPDATE, path, CHANGED_TOO, ours, base)
-            else:
-                self._places.report(Why.NAME_NAME, path, TAKEN, ours)
+            self._places.report(Why.NAME_NAME, new, TAKEN, ours=made)
 
     async def _send_rename(
         self,
@@ -462,7 +437,7 @@ class Merger:
                 if now is None or not self._may_replace(change, now):
                     raise TideError(Code.LAYOUT_CHANGED, f"{name!r} in directory {home}")
             reply = await self._claims.send(Rename(source, old_name, home, name, flags))
-        self._places.moved(*old, self._places.path(request.new_parent, name))
+        self._places.moved(*old, (request.new_parent, name))
         own = 1 + (source == home)
         self._places.learn_directory(request.parent, reply.parent, own)
         if source != home:
@@ -527,7 +502,7 @@ class Merger:
                     await self._places.lost_name(change.displaced)
                 return  # it is where it should be
         detail = f"it was moved to {self._places.path(*new)} here, and others have moved it, too"
-        self._places.report(Why.MOVED, self._places.path(*old), detail)
+        self._places.report(Why.MOVED, old, detail)
 
     # --- attributes
 
@@ -547,8 +522,8 @@ class Merger:
                 now = reply.attributes
         self._places.learn(request.inode, now)
         if conflicts:
-            path = self._places.path_of(request.inode)
-            self._places.report(Why.UPDATE_UPDATE, path, "; ".join(conflicts) + ": theirs stay")
+            place = self._places.place_of(request.inode)
+            self._places.report(Why.UPDATE_UPDATE, place, "; ".join(conflicts) + ": theirs stay")
 
     def _note_no_attributes(self, inode: int) -> None:
         """Others have removed what got other attributes here."""
@@ -556,7 +531,7 @@ class Merger:
         if known is None or not known.links or inode in self._left:
             return
         detail = "only its attributes were changed here, and others have removed it"
-        self._places.report(Why.UPDATE_REMOVE, self._places.path_of(inode), detail)
+        self._places.report(Why.UPDATE_REMOVE, self._places.place_of(inode), detail)
 
     async def _set_xattr(self, request: SetXattr | RemoveXattr, change: LoggedChange) -> None:
         now = await self._remote.attributes(request.inode)
@@ -573,8 +548,8 @@ class Merger:
                 is_same = base is None or base.attributes.change == now.change
                 if not is_same and theirs != known.get(request.name):
                     detail = f"others have changed the attribute {request.name.decode()} as well"
-                    path = self._places.path_of(request.inode)
-                    self._places.report(Why.UPDATE_UPDATE, path, f"{detail}: theirs stays")
+                    place = self._places.place_of(request.inode)
+                    self._places.report(Why.UPDATE_UPDATE, place, f"{detail}: theirs stays")
                     return
                 there: Change[Any] = replace(request, inode=now.inode)
                 if isinstance(there, SetXattr):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import UTC, datetime
 from itertools import count
 from typing import NamedTuple
@@ -15,11 +15,11 @@ from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
 from ...servers.interface import MetaServers
 from ..disconnected.change_log import ChangeLog
-from ..disconnected.conflicts import Conflict, Conflicts
+from ..disconnected.conflicts import Action, Conflict, Conflicts, Place, Redo
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.records import NewFile
-from ..disconnected.tree import Tree
+from ..disconnected.tree import DEPTH_MAX, Tree
 from .attributes import may_still_write, with_old_bytes
 from .conflict_names import conflict_name
 from .git_directory import git_directory_of
@@ -32,11 +32,12 @@ MADE_AGAIN = "others have removed this directory; it was made again for what was
 
 class Made(NamedTuple):
     """What has a name of this machine on the servers, or a telling ``name``. ``is_new``: it was
-    made just then."""
+    made just then. ``theirs``: what has the original name, if a telling name was needed."""
 
     attributes: Attributes
     name: bytes
     is_new: bool
+    theirs: Attributes | None = None
 
 
 IsSame = Callable[[Attributes], Awaitable[bool]]
@@ -72,13 +73,78 @@ class Places:
 
     # --- the list
 
-    def report(self, why: Why, path: str, detail: str, ours: str = "", base: str = "") -> None:
-        """Put a conflict on the list. ``base``: see ``Conflict``."""
-        self._conflicts.add(Conflict(why, path, ours, detail, self.now_ns, base))
+    def report(
+        self,
+        why: Why,
+        place: tuple[int, bytes],
+        detail: str,
+        *,
+        theirs: Attributes | None = None,
+        ours: Made | None = None,
+        kept: str = "",
+        base: str = "",
+        companions: Iterable[bytes] = (),
+        redo: Redo | None = None,
+    ) -> None:
+        """Record a conflict. ``place``: the directory, by this machine's number, and the name.
 
-    def is_kept(self, path: str) -> bool:
-        """Whether bytes of this file are in the cache folder, for people."""
-        return any(one.path == path and one.ours for _, one in self._conflicts.all())
+        ``theirs``: the version of the others; by default ``ours.theirs``. ``ours``: this machine's
+        version on the servers, in the same directory. Both have the servers' inode numbers.
+        ``kept``: this machine's version in the cache directory; see ``report_kept``. For the rest
+        see ``Conflict``. The versions of ``companions`` are recorded when the log is empty.
+        """
+        copy = None if ours is None else (place[0], ours.name)
+        conflict = Conflict(
+            *(why, self.path(*place), kept if copy is None else self.path(*copy), detail),
+            time_ns=self.now_ns,
+            base=base,
+            place=self.there(place),
+            their_version=theirs or (ours.theirs if ours else None),
+            our_place=None if copy is None else self.there(copy),
+            our_version=None if ours is None else ours.attributes,
+            companions=list(companions),
+            redo=redo,
+            is_pending=ours is not None,
+        )
+        self._conflicts.add(conflict)
+
+    def report_kept(
+        self,
+        place: tuple[int, bytes],
+        detail: str,
+        inode: int,
+        kept: str,
+        replaces: Attributes | None,
+    ) -> None:
+        """Record a refused save. The bytes of ``inode`` are in ``kept`` (``Uploads.keep``), and are
+        meant for ``place``. ``replaces``: the version on the servers that they replace (see
+        ``based_on``); None: the file is new."""
+        redo = self.redo(Action.WRITE, inode) if kept else None
+        self.report(Why.REFUSED, place, detail, theirs=replaces, kept=kept, redo=redo)
+
+    def redo(self, action: Action, inode: int) -> Redo | None:
+        """How to create an inode of this machine again; None: it was removed since."""
+        known = self._tree.inode(inode)
+        return None if known is None else Redo(action, known.mode, known.uid, known.gid)
+
+    def based_on(self, inode: int) -> Attributes | None:
+        """The version on the servers that this machine has changed, with their inode number."""
+        base = self._log.base(inode)
+        return None if base is None else replace(base.attributes, inode=self._numbers.there(inode))
+
+    def there(self, place: tuple[int, bytes]) -> Place:
+        """A place of this machine, as a conflict records it."""
+        directory, name = place
+        for _ in range(DEPTH_MAX):
+            if not self._numbers.is_only_here(directory):
+                break
+            directory, above = self.place(directory)
+            name = above + b"/" + name
+        return Place(self._numbers.there(directory), name)
+
+    def is_kept(self, inode: int) -> bool:
+        """Whether a conflict has this machine's version of a file."""
+        return self._conflicts.has_version(self.path_of(inode))
 
     def path(self, directory: int, name: bytes) -> str:
         """The path of a name, for people."""
@@ -87,7 +153,11 @@ class Places:
 
     def path_of(self, inode: int) -> str:
         """The path of an inode as the changes up to now have left it."""
-        return "/" if inode == self._tree.top else self.path(*self.place(inode))
+        return self.path(*self.place_of(inode))
+
+    def place_of(self, inode: int) -> tuple[int, bytes]:
+        """Like ``place``, but the top directory has an empty name in itself."""
+        return (inode, b"") if inode == self._tree.top else self.place(inode)
 
     # --- what is known
 
@@ -125,6 +195,8 @@ class Places:
     ) -> None:
         """The servers have an inode of this machine like this, after a change of this machine.
         ``bytes_too``: its bytes are those of this machine, too."""
+        if place is not None and (name := self._log.name_there(*place)) != place[1]:
+            self._conflicts.replaced(self.there((place[0], name)), attributes)
         attributes = replace(attributes, inode=inode)
         base = self._log.base(inode)
         if base is not None and not bytes_too:
@@ -193,10 +265,13 @@ class Places:
     async def make_again(self, directory: int, parent: int, name: bytes) -> int:
         """Others have removed a directory: make it under this name. Its number on the servers."""
         home = await self.home(parent)
-        path = self.path(parent, name)
+        place = parent, name
         there = await self._remote.lookup(home, self._log.name_there(parent, name))
+        was_absent = there is None
         if there is None:
-            self.report(Why.UPDATE_REMOVE, path, MADE_AGAIN, path)
+            path, at = self.path(*place), self.there(place)
+            early = Conflict(Why.UPDATE_REMOVE, path, path, MADE_AGAIN, self.now_ns)
+            self._conflicts.add(replace(early, place=at, our_place=at))
             self._commit()  # once it exists, nobody can tell that it was removed
         if there is None or there.kind is not Kind.DIRECTORY:
             known = self._tree.inode(directory)
@@ -206,9 +281,10 @@ class Places:
                 reply = await self._meta.call(MakeDirectory(home, free, mode, uid, gid))
                 return reply.attributes
 
-            there, free, _ = await self.made(parent, home, name, make, is_directory)
-            if free != name:
-                self.report(Why.UPDATE_REMOVE, path, MADE_AGAIN, self.path(parent, free))
+            made = await self.made(parent, home, name, make, is_directory)
+            there = made.attributes
+            if was_absent or made.name != name:
+                self.report(Why.UPDATE_REMOVE, place, MADE_AGAIN, ours=made)
         self._numbers.add(directory, there.inode)
         self._tree.not_complete(directory)
         self.learn(directory, there, (parent, name), bytes_too=True)
@@ -226,12 +302,17 @@ class Places:
     ) -> Made:
         """Make something under a name of this machine, or under a telling name if others have used
         it. What is there already and ``is_same`` will do."""
+        theirs = None
         for attempt in count():
             free = self.conflict_name(parent, name, attempt) if attempt else name
             there = await self._remote.lookup(home, free)
+            copy = self._numbers.here(there.inode) if there is not None and attempt else 0
+            if copy and self._log.may_have_taken(copy, parent, free):
+                continue  # the copy of an earlier conflict, which the log removes or moves
             if there is not None and not await is_same(there):
+                theirs = theirs or there
                 continue
-            made = Made(there or await make(free), free, is_new=there is None)
+            made = Made(there or await make(free), free, is_new=there is None, theirs=theirs)
             self._log.renamed(parent, name, free)
             if not made.is_new:
                 await self.were_done(parent)
@@ -244,15 +325,13 @@ class Places:
         is_ref = git_directory_of(self._tree, parent) is not None
         return conflict_name(name, self._host, date, attempt, reserved=reserved, is_ref=is_ref)
 
-    def removed(self, parent: int, name: bytes) -> None:
-        """A name of this machine was removed from the servers."""
-        self.moved(parent, name, "")
-
-    def moved(self, parent: int, name: bytes, path: str) -> None:
-        """What had a name of this machine is at ``path`` now."""
+    def moved(self, parent: int, name: bytes, to: tuple[int, bytes] | None) -> None:
+        """What had a name of this machine has the name ``to`` on the servers; None: it was
+        removed."""
         there = self._log.name_there(parent, name)
         if there != name:
-            self._conflicts.moved(self.path(parent, there), path)
+            new = (None, "") if to is None else (self.there(to), self.path(*to))
+            self._conflicts.moved(self.there((parent, there)), *new)
             self._log.renamed(parent, name, name)
 
 

@@ -1,6 +1,9 @@
-"""What the list of conflicts says when the machine has stopped."""
+"""The list of conflicts: its numbers, its cost, and what it says after the machine has stopped."""
 
-from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind
+from tidefs.client.coda.disconnected import records
+from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind, Place
+from tidefs.fs.codec import pack
+from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 
 
@@ -20,3 +23,47 @@ def test_files_that_never_were_on_the_disk_are_told_of_as_lost():
         damaged(there, f"it is kept as {there}"),
         damaged("", f"both are kept: {there}, {LOST}"),
     ]
+
+
+def test_numbers_are_not_used_again_after_a_restart():
+    """Also if release 0.2, which has no counter, wrote the last record."""
+    kv = MemoryKeyValue()
+    kv.put(keys.numbered(records.CONFLICT, 7), pack(("damaged", "/f", "", "old", 1, "")))
+    assert Conflicts(kv).resolved(7)
+    assert Conflicts(kv).add(damaged("aside/a", "")) == 8
+    assert Conflicts(kv).resolved(8)
+    assert Conflicts(kv).add(damaged("aside/a", "")) == 9
+
+
+def test_recording_reads_no_other_conflict():
+    class Counting(MemoryKeyValue):
+        reads = 0
+
+        def get(self, key):
+            self.reads += 1
+            return super().get(key)
+
+        def scan(self, prefix, after=b""):
+            for pair in super().scan(prefix, after):
+                self.reads += 1
+                yield pair
+
+    kv = Counting()
+    conflicts, costs = Conflicts(kv), set()
+    for number in range(100):
+        name, copy = Place(1, b"%d" % number), Place(1, b"copy %d" % number)
+        kv.reads = 0
+        conflicts.add(
+            Conflict(Kind.NAME_NAME, f"/{number}", "/copy", "", 1, place=name, our_place=copy)
+        )
+        assert conflicts.has_version(f"/{number}")
+        conflicts.moved(copy, None, "")
+        costs.add(kv.reads)
+    assert len(costs) == 1
+
+
+def test_a_later_refusal_does_not_replace_the_record_of_kept_bytes():
+    conflicts = Conflicts(MemoryKeyValue())
+    for kept in ("", "aside/inode-7.1", "", "aside/inode-7.2", ""):
+        conflicts.add(Conflict(Kind.REFUSED, "/f", kept, "quota", 1))
+    assert [one.kept for _, one in conflicts.all()] == ["aside/inode-7.1", "aside/inode-7.2", ""]

@@ -1,0 +1,116 @@
+"""One number for the versions of several files: the companions in a set, or a directory tree.
+
+A conflict records it when reintegration has sent all files. ``resolve`` computes it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import trio
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.codec import checksum, pack
+from ....fs.errors import Code, TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.meta import DirectoryEntry, Lookup, ReadDirectory
+from ...servers.interface import MetaServers
+from ..disconnected.conflicts import Conflict, Place
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..reintegration.remote import GONE, UNREACHABLE
+
+_END = 1 << 63
+
+
+async def lookup(meta: MetaServers, directory: int, name: bytes) -> Attributes | None:
+    """The inode that has a name, if any."""
+    try:
+        return (await meta.call(Lookup(directory, name))).attributes
+    except TideError as error:
+        if error.code in GONE or error.code is Code.NAME_TOO_LONG:
+            return None
+        raise
+
+
+async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:
+    """The whole listing of a directory."""
+    found: list[DirectoryEntry] = []
+    while True:
+        cookie = found[-1].cookie if found else 0
+        page = await meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+        found += page.entries
+        if page.end:
+            return found
+
+
+class Digests:
+    """Computes digests, which are never 0."""
+
+    def __init__(self, meta: MetaServers, there: Callable[[int], int]) -> None:
+        """``there``: gives the servers' number of an inode in a reply of ``meta``."""
+        self._meta = meta
+        self._there = there
+
+    async def of_set(self, directory: int, name: bytes, suffixes: Iterable[bytes]) -> int:
+        """The digest of the companions of a file."""
+        total = 0
+        for suffix in suffixes:
+            found = await lookup(self._meta, directory, name + suffix)
+            total += 0 if found is None else self._of(0, suffix, found)
+        return 1 + total % _END
+
+    async def of_tree(self, top: int) -> int:
+        """The digest of everything below a directory."""
+        total, left = 0, [top]
+        while left:
+            directory = left.pop()
+            for entry in await entries(self._meta, directory):
+                total += self._of(self._there(directory), entry.name, entry.attributes)
+                if entry.attributes.kind is Kind.DIRECTORY:
+                    left.append(entry.attributes.inode)
+        return 1 + total % _END
+
+    def _of(self, directory: int, name: bytes, found: Attributes) -> int:
+        version = found.data_version if found.kind is Kind.FILE else 0
+        return checksum(pack((directory, name, self._there(found.inode), version)))
+
+
+def has_tree(conflict: Conflict) -> bool:
+    """Whether this machine's version is a directory that ``theirs`` deletes with its content."""
+    ours = conflict.our_version
+    return ours is not None and ours.kind is Kind.DIRECTORY and conflict.our_place != conflict.place
+
+
+async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) -> None:
+    """Fix the versions of the conflicts that no logged change affects any more. ``meta``: the
+    servers themselves."""
+    digests = Digests(meta, lambda inode: inode)
+    for number in local.conflicts.pending():
+        await trio.lowlevel.checkpoint()
+        conflict = local.conflicts.get(number)
+        if conflict is None or conflict.our_version is None:
+            continue
+        has_digests = conflict.companions or has_tree(conflict)
+        if local.log.touches(numbers.here(conflict.our_version.inode)):
+            continue
+        if has_digests and local.log:
+            continue
+        theirs = ours = 0
+        try:
+            if conflict.companions:
+                theirs = await _of_set(digests, conflict.place, conflict.companions)
+                ours = await _of_set(digests, conflict.our_place, conflict.companions)
+            elif has_digests:
+                ours = await digests.of_tree(conflict.our_version.inode)
+        except TideError as error:  # without a digest, ``resolve`` needs --force
+            if error.code in UNREACHABLE:
+                raise
+        if local.conflicts.get(number) is not None:
+            complete = replace(conflict, is_pending=False, their_digest=theirs, our_digest=ours)
+            local.conflicts.put(number, complete)
+
+
+async def _of_set(digests: Digests, place: Place | None, suffixes: Iterable[bytes]) -> int:
+    return 0 if place is None else await digests.of_set(place.directory, place.name, suffixes)

@@ -1,0 +1,125 @@
+"""Changes that take effect only if the files still have the versions that the caller has seen."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import Change, GetAttributes, RemoveDirectory, Rename, RenameFlags, Unlink
+from ....fs.messages.mount import Located, NameChange
+from ....fs.ports.disk import Disk
+from ...servers.interface import MetaServers
+from ...vfs.vfs import Vfs
+from ...wholefile.container import Container, pieces
+from ...wholefile.store import Containers
+from ...wholefile.whole_files import WholeFiles
+from ..disconnected.servers import DisconnectableServers
+from ..reintegration.claims import Claims
+from ..reintegration.reintegration import OpenCourier
+from .digests import lookup
+from .inspection import shown
+
+
+class Guarded:
+    """The guarded changes of one mount. The caller checks permissions."""
+
+    def __init__(
+        self,
+        vfs: Vfs,
+        servers: DisconnectableServers,
+        containers: Containers,
+        disk: Disk,
+        open_courier: OpenCourier,
+    ) -> None:
+        assert isinstance(vfs.contents, WholeFiles), "mode coda keeps whole files"
+        self._core = vfs.core
+        self._publisher = vfs.contents.publisher
+        self._servers = servers
+        self._containers = containers
+        self._disk = disk
+        self._open_courier = open_courier
+
+    # --- names
+
+    async def change_names(self, changes: Sequence[NameChange]) -> bool:
+        """See ``ChangeNames``. A second session claims all inodes, checks them, and sends the
+        changes. So the mount's caches are recalled as for a change by any other client."""
+        if self._servers.emulates:
+            return False
+        names = [one for change in changes for one in (change.source, change.target) if one]
+        # A name that occurs again has been vacated by an earlier change.
+        first = {(one.directory, one.name): one for one in reversed(names)}
+        inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
+        with self._servers.needs_servers("the rest of the changes"):
+            async with self._open_courier() as core:
+                claims = Claims(core.meta)
+                async with claims.on({self._servers.numbers.there(inode) for inode in inodes}):
+                    for name in first.values():
+                        await self._check(core.meta, name)
+                    for change in changes:
+                        await claims.send(self._request(change))
+        return True
+
+    async def _check(self, meta: MetaServers, expected: Located) -> None:
+        there = self._servers.numbers.there
+        now = await lookup(meta, there(expected.directory), expected.name)
+        if (0 if now is None else now.inode) != there(expected.inode):
+            raise _changed(expected)
+        if now is not None and now.kind is Kind.FILE and now.data_version != expected.data_version:
+            raise _changed(expected)
+
+    def _request(self, change: NameChange) -> Change[Any]:
+        there, source, target = self._servers.numbers.there, change.source, change.target
+        place = there(source.directory), source.name
+        if target is None:
+            return RemoveDirectory(*place) if source.kind == Kind.DIRECTORY else Unlink(*place)
+        flags = RenameFlags.NONE if target.inode else RenameFlags.NOREPLACE
+        return Rename(*place, there(target.directory), target.name, flags)
+
+    # --- bytes
+
+    async def replace_content(self, target: Located, source: str) -> None:
+        """See ``ReplaceContent``. Offline the new content is logged, with its base version."""
+        container = self._containers.make(target.inode, target.data_version)
+        container.version_size = target.size
+        try:
+            await self._fill(container, source)
+            await self._publish(container, target)
+        except BaseException:
+            self._containers.settle(container, 0, None)  # of no version, so it is deleted
+            raise
+        finally:
+            self._containers.leave(container)
+            self._core.metadata.forget([target.inode])
+
+    async def _fill(self, container: Container, source: str) -> None:
+        file = self._disk.open(source)
+        try:
+            for start, end in pieces([(0, file.size())]):
+                container.put(start, [await file.read(start, end - start)])
+        finally:
+            file.close()
+
+    async def _publish(self, container: Container, target: Located) -> None:
+        now = (await self._servers.call(GetAttributes(target.inode))).attributes
+        if now.kind is not Kind.FILE or not now.links or now.data_version != target.data_version:
+            raise _changed(target)
+        newest = self._containers.newest(target.inode)
+        if newest is not None and newest.changed:
+            raise TideError(Code.LAYOUT_CHANGED, f"a program is writing to {shown(target.path)}")
+        # Not by ``Container.write``: a restart would adopt the partial content of a changed file.
+        container.changed, container.mtime_ns = True, self._core.clock.wall_ns()
+        file = self._core.files.get(now)
+        self._core.files.opened(file)
+        try:
+            await self._publisher.publish(file, container, base=now.data_version, sync=True)
+        finally:
+            self._core.files.released(file)
+        if self._servers.emulates:
+            await self._servers.sync()
+
+
+def _changed(name: Located) -> TideError:
+    return TideError(Code.LAYOUT_CHANGED, f"{shown(name.path)} has just been changed")

@@ -1,0 +1,193 @@
+"""Compares the versions that a conflict has recorded with the files as they are now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ....fs.attributes import Attributes, Kind, was_only_marked
+from ....fs.errors import Code, TideError
+from ....fs.messages.mount import Companion, ConflictEntry, ConflictState, Located, RefusedChange
+from ..disconnected.conflicts import Action, Conflict
+from ..disconnected.servers import DisconnectableServers
+from .digests import Digests, has_tree
+from .locator import Found, Locator
+
+THEIRS, OURS = "the version of the others", "this machine's version"
+UNVERIFIED = "the record has only a path, so {} may not be the file that was in conflict"
+
+
+class Versions(NamedTuple):
+    """The name in conflict, and the name of this machine's version, if the servers have one."""
+
+    name: Found
+    copy: Found | None
+
+
+class Inspector:
+    """Serves one request."""
+
+    def __init__(
+        self, servers: DisconnectableServers, locator: Locator, in_mount: Callable[[str], str]
+    ) -> None:
+        """``in_mount``: makes a recorded path relative to the mount point."""
+        self._servers = servers
+        self._numbers = servers.numbers
+        self._locator = locator
+        self._in_mount = in_mount
+        self._digests = Digests(servers, servers.numbers.there)
+
+    async def versions(self, conflict: Conflict) -> Versions:
+        """Where both versions are now."""
+        locator = self._locator
+        if conflict.place is None:
+            name = await locator.by_display_path(self._in_mount(conflict.path))
+            if not conflict.ours or conflict.kept:
+                return Versions(name, None)
+            return Versions(name, await locator.by_display_path(self._in_mount(conflict.ours)))
+        if conflict.our_place == conflict.place:
+            name = await locator.find(conflict.place, conflict.our_version)
+            return Versions(name, name)
+        name = await locator.find(conflict.place, conflict.their_version)
+        if conflict.our_place is None:
+            return Versions(name, None)
+        if self._is(name, conflict.our_version):  # its companions may not have followed it yet
+            return Versions(name, await locator.find(conflict.our_place, None))
+        copy = await locator.find(conflict.our_place, conflict.our_version)
+        if copy == name:  # their version was moved over ours
+            name = await locator.find(conflict.place, None)
+        return Versions(name, copy)
+
+    async def state(
+        self, conflict: Conflict, versions: Versions, entry: ConflictEntry, cache: str
+    ) -> ConflictState:
+        """All that ``resolve`` needs to know."""
+        name, copy = versions
+        ours = conflict.our_version
+        is_vacant = copy is not None and copy.attributes is None
+        has_ours = is_vacant and self._is(name, ours)
+        # Until the directory is listed again, the name leads to this machine's version here.
+        if copy not in (None, name) and self._is(name, ours) and self._servers.emulates:
+            raise TideError(Code.NOT_CACHED, "the directory as reintegration has left it")
+        is_removed = False
+        if is_vacant and ours is not None and not self._servers.emulates:
+            is_removed = not await self._locator.exists(self._numbers.here(ours.inode))
+        if conflict.place is None:
+            changes = _changes_by_times(conflict, versions)
+        elif has_ours or (copy is not None and copy == name):
+            changes = self._changes(OURS, name, ours)
+        else:
+            changes = await self._changes_of_both(conflict, versions)
+        companions = [
+            Companion(await self._beside(name, suffix), await self._beside(copy, suffix))
+            for suffix in conflict.companions
+        ]
+        refused, redo = None, conflict.redo
+        if redo is not None:
+            to = Found() if redo.to is None else await self._locator.find(redo.to, None)
+            if to.attributes is not None:
+                changes += self._changes("the target of the rename", to, redo.replaces)
+            refused = RefusedChange(
+                redo.action, redo.mode, redo.uid, redo.gid, redo.link, to.located()
+            )
+        ours_at = None if copy is None else copy.located()
+        return ConflictState(
+            entry,
+            name.located(),
+            ours_at,
+            companions,
+            refused,
+            changes,
+            cache,
+            has_ours,
+            is_removed,
+        )
+
+    async def _beside(self, main: Found | None, suffix: bytes) -> Located:
+        if main is None or not main.directory:
+            return Located()
+        return (await self._locator.below(main.directory, main.name + suffix)).located()
+
+    async def _changes_of_both(self, conflict: Conflict, versions: Versions) -> list[str]:
+        (name, copy), theirs = versions, conflict.their_version
+        action = None if conflict.redo is None else conflict.redo.action
+        if copy is None and theirs is None and action is None and not conflict.kept:
+            return []  # no version is at stake
+        if action == Action.WRITE and theirs is None and _is_empty_file(name):
+            return []  # an interrupted ``resolve`` may have created the empty file
+        if action == Action.MOVE and self._is(name, theirs):
+            return []  # a rename loses no version of its source
+        changes = self._changes(THEIRS, name, theirs)
+        if copy is None:
+            return changes
+        changes += self._changes(OURS, copy, conflict.our_version)
+        sides = (THEIRS, name, conflict.their_digest), (OURS, copy, conflict.our_digest)
+        for side, main, recorded in sides if conflict.companions else ():
+            if main.directory:
+                now = await self._digests.of_set(main.directory, main.name, conflict.companions)
+                suffixes = ", ".join(map(shown, conflict.companions))
+                changes += _digest_changes(f"the companions ({suffixes}) of {side}", recorded, now)
+        if has_tree(conflict) and copy.attributes and self._is(copy, conflict.our_version):
+            now = await self._digests.of_tree(copy.attributes.inode)
+            changes += _digest_changes(f"the files in {OURS}", conflict.our_digest, now)
+        return changes
+
+    def _is(self, found: Found, version: Attributes | None) -> bool:
+        now = found.attributes
+        if now is None or version is None:
+            return False
+        return self._numbers.there(now.inode) == version.inode
+
+    def _changes(self, side: str, found: Found, version: Attributes | None) -> list[str]:
+        now = found.attributes
+        if now is None:
+            return [] if version is None else [f"{side} has been removed or moved away"]
+        if version is None or not self._is(found, version):
+            return [f"another file has taken the name of {side}, {shown(found.path)}"]
+        is_same = now.data_version == version.data_version or was_only_marked(version, now)
+        if is_same or now.kind is not Kind.FILE:
+            return []
+        return [f"{side}, {shown(found.path)}, has changed since the conflict"]
+
+
+def _digest_changes(what: str, recorded: int, now: int) -> list[str]:
+    if not recorded:
+        return [f"the versions of {what} are not recorded"]
+    return [] if recorded == now else [f"{what} have changed since the conflict"]
+
+
+def _is_empty_file(found: Found) -> bool:
+    now = found.attributes
+    return now is not None and now.kind is Kind.FILE and not now.size
+
+
+def _changes_by_times(conflict: Conflict, versions: Versions) -> list[str]:
+    """The checks for a record without versions.
+
+    The name of a conflict copy is unique, so a copy at its path confirms the directory. The copy's
+    ctime is the time of the conflict on the servers' clock, and its mtime is that of the logged
+    change on this machine's clock. Without a copy nothing can be verified.
+    """
+    name, copy = versions
+    theirs = name.attributes
+    if copy is None or copy == name:
+        is_free = theirs is None and name.directory
+        return [] if is_free else [UNVERIFIED.format(shown(name.path) or conflict.path)]
+    ours = copy.attributes
+    if ours is None:
+        return [f"{OURS} has been removed or moved away"]
+    if theirs is None:
+        return [f"{THEIRS} has been removed or moved away"]
+    if ours.kind is Kind.DIRECTORY:
+        return [UNVERIFIED.format(shown(copy.path))]
+    changes = []
+    if theirs.ctime_ns > ours.ctime_ns:
+        changes.append(f"{THEIRS}, {shown(name.path)}, may have changed since the conflict")
+    if ours.kind is Kind.FILE and ours.mtime_ns > conflict.time_ns:
+        changes.append(f"{OURS}, {shown(copy.path)}, may have changed since the conflict")
+    return changes
+
+
+def shown(path: bytes) -> str:
+    """A path for display."""
+    return path.decode(errors="backslashreplace")

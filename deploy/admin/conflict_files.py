@@ -1,0 +1,144 @@
+"""The file operations that resolve a conflict. Each applies only to the version that was inspected.
+
+The mount applies guarded changes without the kernel, so this module checks the permissions.
+"""
+
+import errno
+import fcntl
+import os
+import shutil
+import stat
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+from ...client.coda.disconnected.salvage import ASIDE
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.linux import rename_noreplace
+from ...fs.messages.base import Message, Request
+from ...fs.messages.mount import (
+    ChangeNames,
+    ConflictState,
+    InspectConflict,
+    Located,
+    NameChange,
+    ReplaceContent,
+)
+from ..exits import Exit, Failure
+from .mount_client import MountClient, with_mount
+
+R = TypeVar("R", bound=Message)
+
+TIMEOUT_MS = 24 * 3_600_000
+"""A request may upload a large file over a slow link. The mount ends it if the link is lost."""
+_FLOCK = struct.Struct("hhqqi4x")
+"""``struct flock`` on 64-bit Linux (fcntl(2))."""
+
+
+class ConflictFiles:
+    """The operations on one mount. They raise OSError and TideError."""
+
+    def __init__(self, mount_point: str) -> None:
+        self.mount_point = mount_point
+
+    def ask(self, request: Request[R]) -> R:
+        """Send one request to the process of the mount."""
+
+        async def work(mount: MountClient) -> R:
+            return await mount.ask(request, timeout_ms=TIMEOUT_MS)
+
+        try:
+            return with_mount(self.mount_point, work)
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            raise Failure(
+                Exit.WRONG,
+                f"{self.mount_point} was mounted by an older release, which cannot verify the"
+                " versions of a conflict: unmount it and mount it again",
+            ) from None
+
+    def inspect(self, number: int) -> ConflictState:
+        """The current state of a conflict."""
+        return self.ask(InspectConflict(number))
+
+    def path(self, name: Located) -> Path:
+        """The path of a name for system calls."""
+        return Path(self.mount_point + os.fsdecode(name.path))
+
+    def change_names(self, changes: Sequence[NameChange]) -> None:
+        """Rename and remove, in this order."""
+        if not changes:
+            return
+        for name in (one for change in changes for one in (change.source, change.target) if one):
+            self._check_may_change(name)
+        if self.ask(ChangeNames(list(changes))).is_applied:
+            return
+        for change in changes:
+            source, target = self.path(change.source), change.target
+            if target is not None:
+                (os.replace if target.inode else rename_noreplace)(source, self.path(target))
+            elif change.source.kind == Kind.DIRECTORY:
+                source.rmdir()
+            else:
+                source.unlink()
+        self.sync_parent(changes[-1].source)
+
+    def _check_may_change(self, name: Located) -> None:
+        path = self.path(name)
+        _check_access(path.parent, os.W_OK | os.X_OK)
+        parent = path.parent.stat()
+        is_sticky = name.inode and parent.st_mode & stat.S_ISVTX  # inode(7), "The sticky bit"
+        if is_sticky and os.geteuid() not in (0, parent.st_uid, path.lstat().st_uid):
+            raise OSError(errno.EPERM, os.strerror(errno.EPERM), str(path))
+
+    def replace_content(self, file: Located, source: Path, cache: str) -> None:
+        """Give a file the bytes of another one, atomically and under all of its names."""
+        _check_access(self.path(file), os.W_OK)
+        with _in_cache(source, Path(cache, ASIDE)) as name:
+            self.ask(ReplaceContent(file, f"{ASIDE}/{name}"))
+
+    def sync_parent(self, name: Located) -> None:
+        """Make the changes in a directory durable, and raise the error of a refused one."""
+        directory = os.open(self.path(name).parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+
+    def is_locked(self, file: Located) -> bool:
+        """Whether a process has an fcntl lock on a file, as SQLite has on a database in use."""
+        if file.kind != Kind.FILE:
+            return False
+        try:
+            with self.path(file).open("rb") as opened:
+                wanted = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+                found = _FLOCK.unpack(fcntl.fcntl(opened, fcntl.F_GETLK, wanted))
+        except OSError as error:
+            if error.errno != errno.ENONET:
+                raise
+            return False  # it is not cached, so no process of this machine has it open
+        return bool(found[0] != fcntl.F_UNLCK)
+
+
+def _check_access(path: Path, mode: int) -> None:
+    if not os.access(path, mode, effective_ids=True):
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+
+
+@contextmanager
+def _in_cache(source: Path, directory: Path) -> Iterator[str]:
+    """The name of a file in ``directory`` that has the bytes of ``source``."""
+    if source.parent == directory:
+        yield source.name
+        return
+    directory.mkdir(mode=0o700, exist_ok=True)
+    staged = directory / f"resolving.{os.getpid()}"
+    try:
+        shutil.copyfile(source, staged)
+        yield staged.name
+    finally:
+        staged.unlink(missing_ok=True)

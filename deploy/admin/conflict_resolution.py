@@ -1,0 +1,374 @@
+"""What ``ours``, ``theirs``, ``both`` and ``--with`` do to the versions of one conflict."""
+
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from ...client.coda.disconnected.conflicts import Action
+from ...client.coda.disconnected.conflicts import Kind as Why
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages.mount import (
+    ConflictEntry,
+    ConflictState,
+    Located,
+    NameChange,
+    RefusedChange,
+    SettleConflict,
+)
+from ..console import say
+from ..exits import Exit, Failure
+from .conflict_files import ConflictFiles
+
+OURS, THEIRS, BOTH = "ours", "theirs", "both"
+
+
+def shown(path: object) -> str:
+    """A path, or a text with paths, for display: bytes that are not UTF-8 are escaped."""
+    return os.fsencode(str(path)).decode(errors="backslashreplace")
+
+
+class Resolution:
+    """One conflict. ``force``: accept versions that have changed since the conflict."""
+
+    def __init__(self, files: ConflictFiles, entry: ConflictEntry, *, force: bool = False) -> None:
+        self._files = files
+        self._entry = entry
+        self._force = force
+        self._kept = Path(entry.file) if entry.file else None
+
+    @cached_property
+    def _state(self) -> ConflictState:
+        return self._files.inspect(self._entry.number)
+
+    @property
+    def _name(self) -> Path:
+        return self._files.path(self._state.name)
+
+    def resolve(self, way: str, program: str | None) -> str:
+        """Apply one of the three ways, or a merge command, and take the conflict off the list.
+        Returns what was done, in words."""
+        ways = {OURS: self._keep_ours, THEIRS: self._keep_theirs, BOTH: self._keep_both}
+        try:
+            done = ways[way]() if program is None else self._merge(program)
+            if self._kept is not None and way != BOTH:
+                done += self._drop_kept(self._kept, is_sent=way != THEIRS)
+            self._files.ask(SettleConflict(self._entry.number))
+        except OSError as error:
+            name = f"{error.filename}: " if error.filename else ""
+            raise self._stays(f"{name}{error.strerror or error}. Remove the cause") from None
+        except TideError as error:
+            raise self._stays(_explained(error)) from None
+        return shown(done)
+
+    def _stays(self, remedy: str, then: str = "") -> Failure:
+        ending = f"resolve the conflict with: {then}" if then else "try again"
+        text = f"conflict {self._entry.number} stays: {remedy}, and {ending}"
+        return Failure(Exit.WRONG, shown(text))
+
+    def _check_unchanged(self) -> None:
+        state = self._state
+        if not state.changes or self._force:
+            return
+        command = "diff" if self._has_two_files() else "show"
+        look = f"tidefs conflicts {command} {self._files.mount_point} {self._entry.number}"
+        raise self._stays(
+            f"{'; '.join(state.changes)}. Look at the current versions ({look})",
+            f"the same command and --force, or {BOTH}",
+        )
+
+    def _check_found(self, name: Located) -> None:
+        if not name.path:
+            raise self._stays(
+                f"the directory of {self._entry.path} has been removed, or has left this mount."
+                " Move the files by hand",
+                BOTH,
+            )
+        if not name.directory:
+            parent = self._files.path(name).parent
+            raise self._stays(f"{parent} does not exist. Resolve its conflict, or create it")
+
+    def _check_idle(self, copy: Located) -> None:
+        """A program that uses a set would go on with files of both sides."""
+        for main in (self._state.name, copy) if self._state.companions else ():
+            if self._files.is_locked(main):
+                raise self._stays(f"{self._files.path(main)} is locked. Close its program")
+
+    def _drop_kept(self, kept: Path, *, is_sent: bool) -> str:
+        if self._entry.kind != Why.REFUSED:
+            return f"; {kept} stays in the cache directory until you delete it"
+        kept.unlink(missing_ok=True)
+        return "" if is_sent else f"; the bytes that were kept in {kept} are deleted"
+
+    # --- both
+
+    def _keep_both(self) -> str:
+        entry, point = self._entry, self._files.mount_point
+        done = f"{point}{entry.path} stays"
+        if self._kept is not None:
+            return f"{done} as it is; this machine's version stays in {self._kept}"
+        has_two = entry.ours not in ("", entry.path)
+        return f"{done}, and so does {point}{entry.ours}" if has_two else done
+
+    # --- theirs
+
+    def _keep_theirs(self) -> str:
+        copy = self._state.copy if self._entry.ours else None
+        if copy is None:
+            return "what others have done stays"
+        state = self._state
+        if state.has_our_version:
+            raise self._stays(f"this machine's version has replaced {self._name}. Keep it", OURS)
+        if not copy.inode and not state.is_copy_removed:
+            raise self._lost_copy()
+        changes = [NameChange(one.ours) for one in state.companions if one.ours.inode]
+        if copy.inode or changes:
+            self._check_unchanged()
+        if copy == state.name:
+            self._files.change_names([*changes, *self._removal(copy, BOTH)])
+            return f"{self._name} is removed"
+        self._check_idle(copy)
+        if copy.kind == Kind.DIRECTORY:
+            shutil.rmtree(self._files.path(copy))
+        else:
+            self._files.change_names([*changes, *self._removal(copy, BOTH)])
+        return f"{self._name} stays as others have made it"
+
+    def _lost_copy(self) -> Failure:
+        return self._stays(
+            f"this machine's version is not at {self._entry.ours} any more. If it has another"
+            " name, move or remove it by hand",
+            BOTH,
+        )
+
+    def _removal(self, name: Located, then: str) -> list[NameChange]:
+        """Others may use a directory by now, so it must be empty."""
+        path = self._files.path(name)
+        if name.kind == Kind.DIRECTORY and any(path.iterdir()):
+            raise self._stays(
+                f"{path} is not empty. If nobody needs it, remove it with rm -r", then
+            )
+        return [NameChange(name)] if name.inode else []
+
+    # --- ours
+
+    def _keep_ours(self) -> str:
+        entry = self._entry
+        if entry.ours == entry.path:
+            return f"{self._files.mount_point}{entry.path} is this machine's version"
+        state = self._state
+        if state.copy is not None:
+            self._take_name(state.copy)
+        elif state.refused is not None:
+            return self._redo(state.refused)
+        elif self._kept is not None and entry.path != "/":
+            self._write(None)
+        elif entry.kind == Why.REMOVE_UPDATE:
+            return self._remove()
+        else:
+            raise self._stays(f"{entry.detail}. Make the change again", BOTH)
+        return f"{self._name} is this machine's version"
+
+    def _take_name(self, copy: Located) -> None:
+        """Their companions go first and ours come last, so no file is ever beside a companion of
+        the other side."""
+        state, files = self._state, self._files
+        name, moved = state.name, [one for one in state.companions if one.ours.inode]
+        if state.has_our_version:  # by hand, or by a resolution that was interrupted
+            if moved:
+                self._check_unchanged()
+                self._check_idle(copy)
+            if not self._force and any(one.theirs.inode for one in moved):
+                raise self._stays(
+                    f"{self._name} is this machine's version already, and has other companions."
+                    " Check them",
+                    f"{OURS} --force, or {BOTH}",
+                )
+            files.change_names([NameChange(one.ours, one.theirs) for one in moved])
+            return
+        if not copy.inode:
+            raise self._lost_copy()
+        self._check_found(name)
+        self._check_unchanged()
+        self._check_idle(copy)
+        before = [NameChange(one.theirs) for one in state.companions if one.theirs.inode]
+        after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
+        keeps_inode = name.links > 1 or self._entry.kind == Why.REFUSED
+        if name.inode == copy.inode:  # rename(2) would leave both names
+            files.change_names([*before, NameChange(copy), *after])
+        elif keeps_inode and name.kind == copy.kind == Kind.FILE:
+            files.change_names(before)
+            files.replace_content(name, files.path(copy), state.cache)
+            files.change_names([NameChange(copy), *after])
+        else:
+            if Kind.DIRECTORY in (name.kind, copy.kind):
+                before, name = before + self._removal(name, f"{OURS} --force"), _vacated(name)
+            files.change_names([*before, NameChange(copy, name), *after])
+
+    def _remove(self) -> str:
+        name = self._state.name
+        if not name.inode:
+            raise self._stays(
+                f"{self._entry.path} does not exist. If it has another name, remove that", BOTH
+            )
+        self._check_unchanged()
+        self._files.change_names(self._removal(name, BOTH))
+        return f"{self._name} is removed"
+
+    # --- refused changes
+
+    def _redo(self, change: RefusedChange) -> str:
+        name, files = self._state.name, self._files
+        if change.action == Action.REMOVE:
+            return self._remove()
+        if change.action == Action.WRITE:
+            self._write(change)
+            return f"{self._name} is this machine's version"
+        self._check_found(name)
+        if change.action == Action.MOVE:
+            self._check_found(change.to)
+            if not name.inode:
+                raise self._stays(f"{self._name} does not exist. Move it by hand", BOTH)
+            if name.inode != change.to.inode:
+                self._check_unchanged()
+                files.change_names([NameChange(name, change.to)])
+            return f"{self._name} is moved to {files.path(change.to)}"
+        if change.action == Action.MKDIR and name.kind == Kind.DIRECTORY:
+            return f"{self._name} exists"
+        if name.inode:
+            raise self._stays(f"{self._name} exists. Move it away")
+        if change.action == Action.MKDIR:
+            self._name.mkdir(0o700)
+        else:
+            os.symlink(change.link, self._name)
+        self._finish_new(change)
+        return f"{self._name} is created"
+
+    def _finish_new(self, change: RefusedChange | None) -> None:
+        """Give a new inode the owner and mode that it had on this machine."""
+        if change is not None:
+            with suppress(PermissionError):  # then it belongs to the user who resolves
+                os.lchown(self._name, change.uid, change.gid)
+            if change.action != Action.SYMLINK:
+                self._name.chmod(change.mode)
+        self._files.sync_parent(self._state.name)
+
+    def _write(self, change: RefusedChange | None) -> None:
+        """Send the kept bytes. Without any, the refused file was empty."""
+        state, files, kept = self._state, self._files, self._kept
+        self._check_found(state.name)
+        if kept is not None and not kept.is_file():
+            raise self._stays(f"{kept} has been deleted. Write the file again", BOTH)
+        if state.name.inode and (state.name.kind != Kind.FILE or (not kept and state.name.size)):
+            raise self._stays(f"another file has the name {self._name}. Move it away")
+        self._check_unchanged()
+        if state.name.inode:
+            if kept is not None:
+                files.replace_content(state.name, kept, state.cache)
+            return
+        self._name.touch(0o600, exist_ok=False)
+        try:
+            files.sync_parent(state.name)
+            if kept is not None:
+                files.replace_content(self._new_file(), kept, state.cache)
+        except (OSError, TideError):
+            with suppress(OSError, TideError):
+                files.change_names([NameChange(self._new_file())])
+            raise
+        self._finish_new(change)
+
+    def _new_file(self) -> Located:
+        file = self._files.inspect(self._entry.number).name
+        if file.size or file.kind != Kind.FILE:
+            raise TideError(Code.LAYOUT_CHANGED, f"{self._name} has just been changed")
+        return file
+
+    # --- comparing and merging
+
+    def _has_two_files(self) -> bool:
+        name, copy = self._state.name, self._state.copy
+        if copy is None:
+            return name.kind == Kind.FILE and self._kept is not None and self._kept.is_file()
+        return name.kind == copy.kind == Kind.FILE and name != copy
+
+    def two_files(self) -> tuple[Path, Path]:
+        """The paths of ours and theirs; Failure if there are not two files."""
+        entry = self._entry
+        try:
+            copy = self._state.copy
+        except TideError as error:
+            raise Failure(Exit.WRONG, f"conflict {entry.number}: {_explained(error)}") from None
+        ours = self._kept if copy is None else self._files.path(copy)
+        if ours is None or not self._has_two_files():
+            text = f"conflict {entry.number} has no two files to compare: {entry.detail}"
+            raise Failure(Exit.WRONG, text)
+        return ours, self._name
+
+    def _merge(self, program: str) -> str:
+        """Replace their version by the result of a command, and delete ours."""
+        state, files = self._state, self._files
+        if state.companions:
+            raise self._stays(
+                f"{self._name} is one of a set of files, and --with merges only single files."
+                " Merge the sets with their own program",
+                f"{OURS}, {THEIRS} or {BOTH}",
+            )
+        ours, theirs = self.two_files()
+        self._check_unchanged()
+        with tempfile.TemporaryDirectory(prefix="tidefs-merge-") as directory:
+            given = [Path(directory, name) for name in (OURS, "base", THEIRS)]
+            shutil.copyfile(ours, given[0])
+            self._copy_base(given[1])
+            shutil.copyfile(theirs, given[2])
+            _run(program, given)
+            now = files.inspect(self._entry.number)
+            if (now.name, now.copy) != (state.name, state.copy):
+                raise TideError(Code.LAYOUT_CHANGED, "a version has changed during the merge")
+            files.replace_content(state.name, given[0], state.cache)
+        if state.copy is not None:
+            files.change_names([NameChange(state.copy)])
+        return f"{theirs} is the result of {program}"
+
+    def _copy_base(self, path: Path) -> None:
+        """The common ancestor, or an empty file."""
+        with suppress(FileNotFoundError):  # the cache has evicted it
+            if self._entry.base:
+                shutil.copyfile(self._entry.base, path)
+                return
+        path.touch()
+        say(
+            f"conflict {self._entry.number}: what both versions were made from was not kept, so"
+            " the base is empty"
+        )
+
+
+def _vacated(name: Located) -> Located:
+    return Located(name.path, name.directory, name.name)
+
+
+def _explained(error: TideError) -> str:
+    if error.code is Code.NOT_CACHED:
+        return f"the mount is offline, and needs the servers for {error.detail}. Reconnect"
+    if error.code is Code.LAYOUT_CHANGED:
+        return f"{error.detail}. Look at the current versions"
+    return f"{error}. Remove the cause"
+
+
+def _run(program: str, paths: list[Path]) -> None:
+    try:
+        words = shlex.split(program)
+    except ValueError as error:
+        raise Failure(Exit.USAGE, f"--with {program}: {error}") from None
+    if not words:
+        raise Failure(Exit.USAGE, "--with needs a command")
+    try:
+        code = subprocess.run([*words, *paths], check=False).returncode
+    except OSError as error:
+        raise Failure(Exit.LACKING, f"{words[0]}: {error.strerror}") from None
+    if code:
+        raise Failure(Exit.WRONG, f"{words[0]} ended with {code}, so nothing is changed")

@@ -1,0 +1,42 @@
+"""The record of a conflict between file sets, and what an inspection finds later."""
+
+import pytest
+from tidefs.client.coda.reintegration.places import Places
+from tidefs.client.coda.resolution.inspection import Inspector
+from tidefs.client.coda.resolution.locator import Locator
+from tidefs.fs.ids import ROOT
+
+
+async def inspected(laptop):
+    (conflict,) = laptop.conflicts()
+    inspector = Inspector(laptop.servers, Locator(laptop.servers, laptop.local.tree, ROOT), str)
+    return await inspector.state(conflict, await inspector.versions(conflict), None, "")
+
+
+@pytest.mark.parametrize("change", ["write", "remove", "create", "create ours"])
+async def test_a_changed_companion_is_noticed(autojump_clock, two, monkeypatch, change):
+    report = Places.report
+
+    def with_companions(self, *arguments, **options):
+        report(self, *arguments, **options | {"companions": [b".x", b".y"]})
+
+    monkeypatch.setattr(Places, "report", with_companions)
+    async with two() as (anna, bert):
+        await anna.put("/db", b"old")
+        await anna.leave()
+        await anna.put("/db", b"anna")
+        await bert.put("/db", b"bert")
+        await bert.put("/db.x", b"log")
+        await anna.come_back()
+        state = await inspected(anna)
+        assert state.changes == []
+        assert [bool(one.theirs.inode) for one in state.companions] == [True, False]
+        assert state.companions[1].ours.path == state.copy.path + b".y"
+        if change == "remove":
+            await bert.remove("/db.x")
+        else:
+            paths = {"write": "/db.x", "create": "/db.y"}
+            await bert.put(paths.get(change, f"{state.copy.path.decode()}.y"), b"later")
+        (said,) = (await inspected(anna)).changes
+        assert "companions" in said
+        assert ("this machine's" in said) == (change == "create ours")

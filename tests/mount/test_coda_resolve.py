@@ -1,0 +1,402 @@
+"""``tidefs conflicts resolve`` on real mounts: it acts only on the versions in conflict."""
+
+import fcntl
+import json
+import os
+import re
+import shlex
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner
+from msgspec.structs import replace
+from tidefs.client.coda.disconnected.local import JOURNAL
+from tidefs.deploy.admin.conflict_files import ConflictFiles
+from tidefs.deploy.cli import tidefs
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.mount import NameChange
+from tidefs.tests.client.disconnected.test_journal_released import opened
+from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.laptop import Laptop
+from tidefs.tests.released.source import unpack
+
+pytestmark = [pytest.mark.mount, needs_fuse]
+
+LATIN = os.fsdecode(b"caf\xe9")
+LARGE = "0123456789" * 200_000
+NAMES = count()
+
+
+def contents(directory):
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_text() for path in files}
+
+
+def write(directory, text, *names):
+    for name in names:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+
+
+def save_with_backup(path, text):
+    path.rename(f"{path}~")
+    path.write_text(text)
+
+
+class Desk:
+    """One directory: ``here`` on a mount in mode coda, ``there`` on a strict mount."""
+
+    def __init__(self, point, here, there):
+        self.point, self.here, self.there = point, here, there
+
+    def run(self, command, *arguments, code=0):
+        """The output of a command on the mount. It runs in this process, which is faster."""
+        words = [*command.split(), str(self.point), *map(str, arguments)]
+        done = CliRunner().invoke(tidefs, words, catch_exceptions=False)
+        assert done.exit_code == code, done.output
+        return done.output
+
+    def leave(self):
+        contents(self.here)
+        self.run("disconnect")
+
+    def come_back(self):
+        CliRunner().invoke(tidefs, ["reconnect", str(self.point)], catch_exceptions=False)
+        return self.listed()
+
+    def listed(self):
+        found = json.loads(self.run("conflicts list", "--json"))["conflicts"]
+        return {os.path.relpath(f"{self.point}{one['path']}", self.here): one for one in found}
+
+    def copy(self, conflict):
+        return Path(f"{self.point}{conflict['ours']}")
+
+    def resolve(self, conflict, *arguments, code=0):
+        number = conflict if conflict == "all" else conflict["number"]
+        return self.run("conflicts resolve", number, *arguments, code=code)
+
+    def conflict(self, *names):
+        """Both sides write these files."""
+        write(self.there, "base", *names)
+        self.leave()
+        write(self.here, "ours", *names)
+        write(self.there, "theirs", *names)
+        return self.come_back()
+
+    def check(self, files):
+        assert contents(self.there) == files
+        assert contents(self.here) == files
+        assert self.listed() == {}
+
+
+@pytest.fixture(scope="module")
+def mounts(standing):
+    cluster = standing.cluster
+    cache = f"cache_dir={cluster.folder.parent / 'cache'}"
+    return cluster.mount("laptop", "--mode", "coda", "-o", cache), cluster.mount("office")
+
+
+@pytest.fixture
+def desk(mounts):
+    laptop, office = mounts
+    name = f"d{next(NAMES)}"
+    (office / name).mkdir()
+    desk = Desk(laptop, laptop / name, office / name)
+    yield desk
+    desk.come_back()
+    desk.resolve("all", "both")
+
+
+@pytest.mark.smoke
+def test_conflicts_follow_renamed_directories(desk):
+    here, there = desk.here, desk.there
+    write(there, "base", "a/text", "a/plan", "b/text", f"b/{LATIN}")
+    desk.leave()
+    (here / "a/plan").unlink()
+    write(here, "ours", "a/text", "b/text", f"b/{LATIN}")
+    (here / "b").rename(here / "b1")
+    write(there, "theirs", "a/text", "a/plan", "b/text", f"b/{LATIN}")
+    (there / "a").rename(there / "a1")
+    assert desk.come_back().keys() == {"a1/text", "a1/plan", "b1/text", r"b1/caf\xe9"}
+    (here / "a1").rename(here / "a2")
+    (there / "b1").rename(there / "a2" / LATIN)
+    unrelated = dict.fromkeys(("a/plan", "a1/plan", "b1/text"), "unrelated")
+    write(there, "unrelated", *unrelated)
+    latin = desk.listed()[r"a2/caf\xe9/caf\xe9"]
+    assert r"a2/caf\xe9/caf (conflict" in desk.run("conflicts show", latin["number"])
+    desk.resolve("all", "ours")
+    ours = dict.fromkeys(("a2/text", f"a2/{LATIN}/text", f"a2/{LATIN}/{LATIN}"), "ours")
+    desk.check(unrelated | ours)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("side", ["theirs", "ours"])
+def test_a_later_edit_is_not_lost(desk, side):
+    listed = desk.conflict("edited", "saved")
+    paths = [desk.copy(one) if side == "ours" else desk.there / n for n, one in listed.items()]
+    paths[0].write_text("later")
+    write(paths[1].parent, "later", "new")
+    (paths[1].parent / "new").rename(paths[1])
+    before = contents(desk.there)
+    for way in (["ours"], ["theirs"], ["--with", "true"]):
+        said = desk.resolve("all", *way, code=1)
+        assert said.count("--force") == 2
+        assert "has changed since" in said
+        assert "another file has taken the name" in said
+    assert contents(desk.there) == before
+    desk.resolve("all", side, "--force")
+    desk.check({"edited": "later", "saved": "later"})
+
+
+def test_versions_that_were_renamed_or_removed_by_hand(desk):
+    listed = desk.conflict("renamed", "taken", "dropped")
+    (desk.there / "renamed").rename(desk.there / "other")
+    desk.copy(listed["taken"]).rename(desk.here / "taken")
+    desk.copy(listed["dropped"]).unlink()
+    desk.resolve(listed["taken"], "theirs", "--force", code=1)
+    desk.resolve(listed["dropped"], "ours", "--force", code=1)
+    for name, way in (("renamed", "ours"), ("taken", "ours"), ("dropped", "theirs")):
+        desk.resolve(listed[name], way)
+    desk.check({"other": "ours", "taken": "ours", "dropped": "theirs"})
+
+
+def test_a_directory_with_later_work_is_not_deleted(desk):
+    desk.leave()
+    write(desk.here, "ours", "a/deep/file", "b/deep/file")
+    write(desk.there, "theirs", "a", "b")
+    listed = desk.come_back()
+    write(desk.copy(listed["a"]), "later", "deep/file")
+    assert "have changed since" in desk.resolve(listed["a"], "theirs", code=1)
+    desk.resolve(listed["a"], "ours", "--force")
+    desk.resolve(listed["b"], "theirs")
+    desk.check({"a/deep/file": "later", "b": "theirs"})
+
+
+@pytest.mark.parametrize("is_offline", [pytest.param(False, marks=pytest.mark.smoke), True])
+def test_ours_takes_effect_under_all_names(desk, is_offline):
+    write(desk.there, "base", "h1")
+    os.link(desk.there / "h1", desk.there / "h2")
+    listed = desk.conflict("h2", "plain", "dropped", "merged")
+    if is_offline:
+        desk.leave()
+    assert (desk.here / "h1").read_text() == "theirs"
+    desk.resolve(listed.pop("dropped"), "theirs")
+    desk.resolve(listed.pop("merged"), "--with", 'sh -c \'cat "$2" >> "$0"\'')
+    desk.resolve("all", "ours")
+    files = dict.fromkeys(("h1", "h2", "plain"), "ours")
+    files |= {"dropped": "theirs", "merged": "ourstheirs"}
+    assert contents(desk.here) == files
+    desk.come_back()
+    desk.check(files)
+    assert (desk.there / "h1").stat().st_nlink == 2
+
+
+def test_an_offline_resolution_conflicts_with_a_later_edit(desk):
+    write(desk.there, "base", "h1")
+    os.link(desk.there / "h1", desk.there / "h2")
+    desk.conflict("h1", "plain")
+    desk.leave()
+    desk.resolve("all", "ours")
+    write(desk.there, "later", "h1", "plain")
+    assert len(desk.come_back()) == 2
+    assert sorted(contents(desk.there).values()) == ["later"] * 3 + ["ours"] * 2
+
+
+@pytest.mark.parametrize("keeps_backup", [True, False])
+def test_two_saves_with_backups_are_one_conflict(desk, keeps_backup):
+    write(desk.there, "base", "f")
+    desk.leave()
+    for text in ("first", "second"):
+        save_with_backup(desk.here / "f", text)
+        if not keeps_backup:
+            (desk.here / "f~").unlink()
+    write(desk.there, "theirs", "f")
+    desk.come_back()
+    assert desk.resolve("all", "ours").count("is resolved") == 1
+    desk.check({"f": "second"} | ({"f~": "first"} if keeps_backup else {}))
+
+
+def test_later_changes_in_the_same_log_belong_to_the_version(desk):
+    write(desk.there, "base", "f")
+    desk.leave()
+    write(desk.here, "first", "f", "new")
+    os.link(desk.here / "f", desk.here / "link")
+    (desk.here / "new").rename(desk.here / "g")
+    write(desk.here, "second", "f", "g")
+    write(desk.there, "theirs", "f", "g")
+    desk.come_back()
+    desk.resolve("all", "ours")
+    desk.check(dict.fromkeys(("f", "g", "link"), "second"))
+
+
+def test_an_edit_during_the_merge_is_not_lost(desk):
+    (conflict,) = desk.conflict("f").values()
+    edit = shlex.join(["sh", "-c", 'printf later > "$0"', str(desk.there / "f")])
+    assert "during the merge" in desk.resolve(conflict, "--with", edit, code=1)
+    assert sorted(contents(desk.there).values()) == ["later", "ours"]
+
+
+def test_an_edit_between_the_check_and_the_action_is_not_lost(desk, tmp_path):
+    (conflict,) = desk.conflict("f").values()
+    files = ConflictFiles(str(desk.point))
+    state = files.inspect(conflict["number"])
+    write(desk.there, "later", "f")
+    for action in (
+        lambda: files.change_names([NameChange(state.copy, state.name)]),
+        lambda: files.change_names([NameChange(state.copy), NameChange(state.name)]),
+        lambda: files.replace_content(state.name, desk.copy(conflict), state.cache),
+    ):
+        with pytest.raises(TideError) as raised:
+            action()
+        assert raised.value.code is Code.LAYOUT_CHANGED
+    assert sorted(contents(desk.here).values()) == ["later", "ours"]
+
+
+def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
+    cluster, name = standing.cluster, f"v{next(NAMES)}"
+    cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")
+    desk.here, desk.there = desk.point / name, desk.there.parent / name
+    write(desk.there, "base", "old", "edited")
+    desk.leave()
+    write(desk.here, LARGE, "old", "edited", "new", "needless")
+    (desk.here / "new").chmod(0o640)
+    listed = desk.come_back()
+    before = contents(desk.there)
+    for name_refused in ("old", "new"):
+        assert "quota" in desk.resolve(listed[name_refused], "ours", code=1)
+    assert contents(desk.there) == contents(desk.here) == before
+    cluster.call("volume", "set", cluster.folder, name, "--quota", "none")
+    write(desk.there, "later", "edited")
+    assert "has changed since" in desk.resolve(listed["edited"], "ours", code=1)
+    assert listed["edited"]["file"] in desk.resolve(listed["edited"], "both")
+    assert listed["needless"]["file"] in desk.resolve(listed["needless"], "theirs")
+    desk.resolve("all", "ours")
+    (desk.there / "needless").unlink(missing_ok=True)
+    desk.check({"old": LARGE, "new": LARGE, "edited": "later"})
+    assert (desk.there / "new").stat().st_mode & 0o777 == 0o640
+    assert [name for name, one in listed.items() if os.path.exists(one["file"])] == ["edited"]
+
+
+def test_refused_changes_of_names_are_applied_again(desk):
+    here, there = desk.here, desk.there
+    write(there, "base", "removed", "moved")
+    desk.leave()
+    write(here, "ours", "new", "made/deep/file")
+    (here / "empty").touch()
+    (here / "link").symlink_to("new")
+    (here / "removed").unlink()
+    (here / "moved").rename(here / "renamed")
+    there.chmod(0o555)
+    desk.come_back()
+    assert contents(there) == {"removed": "base", "moved": "base"}
+    there.chmod(0o755)
+    desk.resolve("all", "ours")
+    ours = dict.fromkeys(("new", "made/deep/file", "link"), "ours")
+    desk.check(ours | {"empty": "", "renamed": "base"})
+
+
+async def turn_into_sets(cache):
+    """Give all recorded conflicts companions. The next reintegration records their versions."""
+    local = await opened(next(cache.rglob(JOURNAL)).parent)
+    for number, one in list(local.conflicts.all()):
+        local.conflicts.put(number, replace(one, companions=[b".a", b".b", b".c"], is_pending=True))
+    await local.journal.close()
+
+
+def test_a_set_is_resolved_as_a_whole(desk, standing):
+    cluster, there = standing.cluster, desk.there
+    cache = cluster.folder.parent / "sets-cache"
+    options = "--mode", "coda", "-o", f"cache_dir={cache}"
+    point = cluster.mount("sets", *options)
+    sets = Desk(point, point / there.name, there)
+    listed = sets.conflict("ours", "theirs", "inspected", "interrupted")
+    for name, one in listed.items():
+        write(there, "theirs", f"{name}.a", f"{name}.b")
+        write(there, "ours", f"{sets.copy(one).name}.b", f"{sets.copy(one).name}.c")
+    cluster.umount(point)
+    trio.run(turn_into_sets, cache)
+    cluster.mount("sets", *options)
+    sets.leave()
+    write(sets.here, "", "unrelated")
+    sets.come_back()
+
+    assert "set of files" in sets.resolve(listed["ours"], "--with", "true", code=1)
+    with (there / "ours").open() as used:
+        fcntl.lockf(used, fcntl.LOCK_SH)
+        assert "is locked" in sets.resolve(listed["ours"], "ours", code=1)
+    sets.resolve(listed["ours"], "ours")
+    sets.resolve(listed["theirs"], "theirs")
+    os.remove(f"{sets.copy(listed['inspected'])}.c")
+    assert "companions" in sets.resolve(listed["inspected"], "ours", code=1)
+    sets.resolve(listed["inspected"], "ours", "--force")
+    for suffix in (".a", ".b"):
+        os.remove(there / f"interrupted{suffix}")
+    sets.copy(listed["interrupted"]).rename(sets.here / "interrupted")
+    sets.resolve(listed["interrupted"], "ours")
+    ours = "ours ours.b ours.c inspected inspected.b interrupted interrupted.b interrupted.c"
+    theirs = dict.fromkeys(("theirs", "theirs.a", "theirs.b"), "theirs")
+    sets.check(dict.fromkeys(ours.split(), "ours") | theirs | {"unrelated": ""})
+
+
+def test_a_mount_of_one_volume_with_limited_access(embedded):
+    embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
+    embedded.call("volume", "create", embedded.folder, "projects")
+    there = embedded.mount() / "projects"
+    said = embedded.call("access", "add", embedded.folder, "laptop", "--volume", "projects")
+    laptop = Laptop(embedded.folder.parent, "laptop")
+    laptop.mount(None, re.search(r"tidefs mount (\S+)", said.stdout)[1], "--mode", "coda")
+    desk = Desk(laptop.point, laptop.point, there)
+    write(there, "base", "h1")
+    os.link(there / "h1", there / "h2")
+    desk.conflict("h1", "a/b/f", "top")
+    (there / "a").rename(there / "renamed")
+    assert "renamed/b/f" in desk.listed()
+    desk.resolve("all", "ours")
+    desk.check(dict.fromkeys(("h1", "h2", "renamed/b/f", "top"), "ours"))
+
+
+def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(make_cluster, stage):
+    cluster = make_cluster()
+    released = LiveCluster(cluster.folder, unpack("0.2", stage / "release"))
+    options = "--mode", "coda", "-o", f"cache_dir={stage / 'cache'}"
+    there, here = cluster.mount("office"), released.mount("laptop", *options)
+    desk = Desk(here, here, there)
+    cluster.call("volume", "create", cluster.folder, "v", "--quota", "1MiB")
+    both = "ours", "theirs", "edited", LATIN, "a/moved"
+    write(there, "base", *both, "removed", "unsent", "v/refused")
+    desk.leave()
+    write(here, "ours", *both)
+    write(here, LARGE, "v/refused")
+    (here / "removed").unlink()
+    write(there, "theirs", *both, "removed")
+    old = desk.come_back()
+    assert len(old) == 7
+    assert "older release" in desk.resolve(old["ours"], "ours", code=1)
+    desk.leave()
+    write(here, "ours", "unsent", "new")
+    released.umount(here)
+
+    write(there, "later", "unsent", "edited")
+    (there / "a").rename(there / "b")
+    write(there, "unrelated", "a/moved")
+    cluster.call("volume", "set", cluster.folder, "v", "--quota", "none")
+    cluster.mount("laptop", *options)
+    listed = desk.come_back()
+    assert listed.keys() == {*old, "unsent"}
+    for name in ("ours", r"caf\xe9", "unsent"):
+        desk.resolve(listed[name], "ours")
+    desk.resolve(listed["theirs"], "theirs")
+    for name in ("edited", "removed", "v/refused"):
+        assert "--force" in desk.resolve(listed[name], "ours", code=1)
+        desk.resolve(listed[name], "ours", "--force")
+    for way in ("ours", "theirs"):
+        desk.resolve(listed["a/moved"], way, "--force", code=1)
+    desk.resolve(listed["a/moved"], "both")
+    copy = f"b/{Path(listed['a/moved']['ours']).name}"
+    files = dict.fromkeys(("ours", "edited", LATIN, "unsent", "new", copy), "ours")
+    files |= {"theirs": "theirs", "b/moved": "theirs", "a/moved": "unrelated", "v/refused": LARGE}
+    desk.check(files)
+    assert "no conflicts" in released.call("conflicts", "list", here).stdout
