@@ -18,6 +18,7 @@ from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
 from .coda.reintegration.reintegration import Reintegration
+from .coda.resolution.guarded import Guarded
 from .coda.restart import open_here, verify
 from .modes import Mode, mode_named
 from .options import AccessTimes, MountOptions
@@ -69,6 +70,7 @@ class Disconnection(NamedTuple):
     reintegration: Reintegration
     hoard: Hoard
     overview: Overview
+    guarded: Guarded
 
 
 class Client:
@@ -202,7 +204,8 @@ async def open_client(
         tasks.start_soon(servers.run)
         tasks.start_soon(send)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
-        disconnection = Disconnection(local, servers, containers, sender, hoard, overview)
+        guarded = Guarded(vfs, servers, containers, ports.disk, courier)
+        disconnection = Disconnection(local, servers, containers, sender, hoard, overview, guarded)
         return Client(meta, connections, chunks, vfs, tasks, disconnection)
     return Client(meta, connections, chunks, vfs, tasks)
 

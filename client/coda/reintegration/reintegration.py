@@ -42,6 +42,7 @@ from ..disconnected.local import Local
 from ..disconnected.logged import inodes_of, request_of
 from ..disconnected.records import Base, LoggedChange
 from ..disconnected.servers import DisconnectableServers
+from ..resolution.digests import complete_records
 from .attributes import with_old_bytes
 from .batch import Batches
 from .claims import Claims
@@ -207,6 +208,7 @@ class Reintegration:
                 self._sent += max(0, waiting - len(local.log))
             else:
                 await self._send_first(core, merger)
+        await complete_records(core.meta, local, numbers)
         # The servers forget the outcome of a batch with the session that has sent it.
         await local.journal.sync()
         if self._containers.ancestors is not None:
@@ -288,6 +290,9 @@ class Reintegration:
         known = {inode: base.attributes for inode, base in inodes.items() if base is not None}
         for inode, attributes in known.items():
             self._local.tree.adopt(replace(attributes, inode=inode))
+            self._local.conflicts.sent(
+                replace(attributes, inode=self._servers.numbers.there(inode))
+            )
             container = self._containers.newest(inode)
             if container is not None and not container.changed:
                 self._containers.settle(container, attributes.data_version, container.checksum)
