@@ -73,9 +73,8 @@ class GitReferences:
         except TideError as error:
             if error.code in UNREACHABLE:
                 raise
-            path = self._places.path(git, PACKED)
             detail = f"the references of both sides could not be compared ({error}): check them"
-            self._places.report(Why.UPDATE_UPDATE, path, detail)
+            self._places.report(Why.UPDATE_UPDATE, (git, PACKED), detail)
         self._protected.add(git)
 
     async def _protect(self, git: int) -> None:
@@ -176,8 +175,9 @@ class GitReferences:
             self._containers.leave(container)
         self._servers.corrected([directory])
         if is_conflict:
-            path, ours = self._places.path(directory, name[-1]), self._places.path(directory, last)
-            self._places.report(Why.UPDATE_UPDATE, path, "others have changed it as well", ours)
+            place, theirs = (directory, name[-1]), await self._lookup(git, name)
+            detail = "others have changed it as well"
+            self._places.report(Why.UPDATE_UPDATE, place, detail, theirs=theirs, logged=last)
 
     # --- the servers
 

@@ -196,8 +196,9 @@ class GroupRules:
         plan = plan._replace(linked=linked)
         if not self._sender.is_possible(plan):
             return False
-        path = self._places.path(*place)
-        self._places.report(Why.UPDATE_UPDATE, path, "others have moved and changed it", path)
+        self._places.report(
+            Why.UPDATE_UPDATE, place, "others have moved and changed it", logged=place[1]
+        )
         return await self._sender.send(plan, {})
 
     # --- file sets

@@ -95,16 +95,20 @@ class Withdrawals:
     def _report_fork(
         self, files: FileSet, group: Group, found: Found, copy: FileSet | None
     ) -> None:
-        path = self._places.path(*files.main)
         if copy is None:
+            why = Why.REMOVE_UPDATE
             detail = "it was removed here, and others have changed it or its journal: it stays"
-            self._places.report(Why.REMOVE_UPDATE, path, detail)
         elif copy.name == files.name:
-            self._places.report(Why.UPDATE_REMOVE, path, "others have removed it: it stays", path)
+            why, detail = Why.UPDATE_REMOVE, "others have removed it: it stays"
         else:
             why = Why.UPDATE_UPDATE if group.before[files.main] else Why.NAME_NAME
             detail = "others have changed it or its journal as well; each version has its journal"
-            self._places.report(why, path, detail, self._places.path(*copy.main))
+        self._places.report(
+            *(why, files.main, detail),
+            theirs=found.get(files.main),
+            logged=b"" if copy is None else copy.name,
+            companions=files.suffixes,
+        )
 
     async def refuse(self, group: Group, found: Found, error: TideError) -> None:
         """The servers have refused a group, whose changes are handed out."""
@@ -116,7 +120,13 @@ class Withdrawals:
         for place, inode in written or [next(iter(group.after.items()))]:
             kept = await self._uploads.keep(inode)
             detail = f"it could not be saved, and the servers keep the earlier version: {error}"
-            self._places.report(Why.REFUSED, self._places.path(*place), detail, kept)
+            files = self._log.sets.of(place)
+            if files is not None and [one for one, _ in written] != [files.main]:
+                # One file of a set must not be sent again without the others.
+                self._places.report(Why.REFUSED, place, detail, kept=kept)
+            else:
+                replaces = self._places.based_on(group.before[place])
+                self._places.report_kept(place, detail, inode, kept, replaces)
         self._withdraw(self._with_attributes(group, group.created, only_attributes=True), found)
 
     def _with_attributes(
