@@ -129,10 +129,10 @@ class Resolution:
         changes = [NameChange(one.ours) for one in state.companions if one.ours.inode]
         if copy.inode or changes:
             self._check_unchanged()
+        self._check_idle(copy)
         if copy == state.name:
             self._files.change_names([*changes, *self._removal(copy, BOTH)])
             return f"{self._name} is removed"
-        self._check_idle(copy)
         if copy.kind == Kind.DIRECTORY:
             shutil.rmtree(self._files.path(copy))
         else:
@@ -166,10 +166,16 @@ class Resolution:
             self._take_name(state.copy)
         elif state.refused is not None:
             return self._redo(state.refused)
-        elif self._kept is not None and entry.path != "/":
+        elif self._kept is not None and state.is_unversioned and entry.path != "/":
             self._write(None)
         elif entry.kind == Why.REMOVE_UPDATE:
             return self._remove()
+        elif self._kept is not None:
+            raise self._stays(
+                f"{self._kept} cannot be sent on its own. Copy it by hand, together with the files"
+                " that belong to it",
+                THEIRS,
+            )
         else:
             raise self._stays(f"{entry.detail}. Make the change again", BOTH)
         return f"{self._name} is this machine's version"
@@ -196,7 +202,7 @@ class Resolution:
         self._check_found(name)
         self._check_unchanged()
         self._check_idle(copy)
-        before = [NameChange(one.theirs) for one in state.companions if one.theirs.inode]
+        before = self._their_companions()
         after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
         keeps_inode = name.links > 1 or self._entry.kind == Why.REFUSED
         if name.inode == copy.inode:  # rename(2) would leave both names
@@ -210,6 +216,9 @@ class Resolution:
                 before, name = before + self._removal(name, f"{OURS} --force"), _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after])
 
+    def _their_companions(self) -> list[NameChange]:
+        return [NameChange(one.theirs) for one in self._state.companions if one.theirs.inode]
+
     def _remove(self) -> str:
         name = self._state.name
         if not name.inode:
@@ -217,7 +226,8 @@ class Resolution:
                 f"{self._entry.path} does not exist. If it has another name, remove that", BOTH
             )
         self._check_unchanged()
-        self._files.change_names(self._removal(name, BOTH))
+        self._check_idle(name)
+        self._files.change_names(self._removal(name, BOTH) + self._their_companions())
         return f"{self._name} is removed"
 
     # --- refused changes
@@ -267,6 +277,8 @@ class Resolution:
         if state.name.inode and (state.name.kind != Kind.FILE or (not kept and state.name.size)):
             raise self._stays(f"another file has the name {self._name}. Move it away")
         self._check_unchanged()
+        self._check_idle(state.name)
+        files.change_names(self._their_companions())
         if state.name.inode:
             if kept is not None:
                 files.replace_content(state.name, kept, state.cache)

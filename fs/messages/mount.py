@@ -169,6 +169,8 @@ class ConflictState(Message):
     """``name`` has this machine's version already, which was moved there."""
     is_copy_removed: bool = False
     """This machine's version has been deleted."""
+    is_unversioned: bool = False
+    """The record has only paths."""
 
 
 @method(0x0512)

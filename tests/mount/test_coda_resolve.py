@@ -1,23 +1,22 @@
 """``tidefs conflicts resolve`` on real mounts: it acts only on the versions in conflict."""
 
-import fcntl
 import json
 import os
 import re
 import shlex
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 
 import pytest
-import trio
 from click.testing import CliRunner
-from msgspec.structs import replace
-from tidefs.client.coda.disconnected.local import JOURNAL
 from tidefs.deploy.admin.conflict_files import ConflictFiles
 from tidefs.deploy.cli import tidefs
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.mount import NameChange
-from tidefs.tests.client.disconnected.test_journal_released import opened
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
@@ -60,7 +59,8 @@ class Desk:
         return done.output
 
     def leave(self):
-        contents(self.here)
+        for path in filter(Path.is_file, self.here.rglob("*")):
+            path.read_bytes()
         self.run("disconnect")
 
     def come_back(self):
@@ -126,7 +126,7 @@ def test_conflicts_follow_renamed_directories(desk):
     unrelated = dict.fromkeys(("a/plan", "a1/plan", "b1/text"), "unrelated")
     write(there, "unrelated", *unrelated)
     latin = desk.listed()[r"a2/caf\xe9/caf\xe9"]
-    assert r"a2/caf\xe9/caf (conflict" in desk.run("conflicts show", latin["number"])
+    assert r"a2/caf\xe9/caf\xe9 (conflict" in desk.run("conflicts show", latin["number"])
     desk.resolve("all", "ours")
     ours = dict.fromkeys(("a2/text", f"a2/{LATIN}/text", f"a2/{LATIN}/{LATIN}"), "ours")
     desk.check(unrelated | ours)
@@ -298,47 +298,84 @@ def test_refused_changes_of_names_are_applied_again(desk):
     desk.check(ours | {"empty": "", "renamed": "base"})
 
 
-async def turn_into_sets(cache):
-    """Give all recorded conflicts companions. The next reintegration records their versions."""
-    local = await opened(next(cache.rglob(JOURNAL)).parent)
-    for number, one in list(local.conflicts.all()):
-        local.conflicts.put(number, replace(one, companions=[b".a", b".b", b".c"], is_pending=True))
-    await local.journal.close()
+INSERT_AND_DIE = """
+import os, sqlite3, sys
+for path in sys.argv[2:]:
+    globals()[path] = db = sqlite3.connect(path, isolation_level=None)
+    db.execute("insert into t values (?)", sys.argv[1:2])
+os._exit(0)
+"""
 
 
-def test_a_set_is_resolved_as_a_whole(desk, standing):
-    cluster, there = standing.cluster, desk.there
-    cache = cluster.folder.parent / "sets-cache"
-    options = "--mode", "coda", "-o", f"cache_dir={cache}"
-    point = cluster.mount("sets", *options)
-    sets = Desk(point, point / there.name, there)
-    listed = sets.conflict("ours", "theirs", "inspected", "interrupted")
-    for name, one in listed.items():
-        write(there, "theirs", f"{name}.a", f"{name}.b")
-        write(there, "ours", f"{sets.copy(one).name}.b", f"{sets.copy(one).name}.c")
-    cluster.umount(point)
-    trio.run(turn_into_sets, cache)
-    cluster.mount("sets", *options)
-    sets.leave()
-    write(sets.here, "", "unrelated")
-    sets.come_back()
+def create_databases(directory, *names):
+    for name in names:
+        with closing(sqlite3.connect(directory / name)) as db:
+            db.executescript("pragma journal_mode=wal; create table t (who)")
 
-    assert "set of files" in sets.resolve(listed["ours"], "--with", "true", code=1)
-    with (there / "ours").open() as used:
-        fcntl.lockf(used, fcntl.LOCK_SH)
-        assert "is locked" in sets.resolve(listed["ours"], "ours", code=1)
-    sets.resolve(listed["ours"], "ours")
-    sets.resolve(listed["theirs"], "theirs")
-    os.remove(f"{sets.copy(listed['inspected'])}.c")
-    assert "companions" in sets.resolve(listed["inspected"], "ours", code=1)
-    sets.resolve(listed["inspected"], "ours", "--force")
-    for suffix in (".a", ".b"):
-        os.remove(there / f"interrupted{suffix}")
-    sets.copy(listed["interrupted"]).rename(sets.here / "interrupted")
-    sets.resolve(listed["interrupted"], "ours")
-    ours = "ours ours.b ours.c inspected inspected.b interrupted interrupted.b interrupted.c"
-    theirs = dict.fromkeys(("theirs", "theirs.a", "theirs.b"), "theirs")
-    sets.check(dict.fromkeys(ours.split(), "ours") | theirs | {"unrelated": ""})
+
+def insert_into_wal(directory, who, *names):
+    subprocess.run([sys.executable, "-c", INSERT_AND_DIE, who, *names], cwd=directory, check=True)
+
+
+def rows(path):
+    with closing(sqlite3.connect(path)) as db:
+        assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
+        return [who for (who,) in db.execute("select who from t")]
+
+
+def test_a_set_is_resolved_as_a_whole(desk):
+    names = ["inspected", "interrupted", "ours", "theirs"]
+    create_databases(desk.there, *names, "removed")
+    insert_into_wal(desk.there, "base", "removed")
+    desk.leave()
+    insert_into_wal(desk.here, "ours", *names)
+    for path in list(desk.here.glob("removed*")):
+        path.unlink()
+    insert_into_wal(desk.there, "theirs", *names, "removed")
+    listed = desk.come_back()
+    assert "set of files" in desk.resolve(listed["ours"], "--with", "true", code=1)
+    assert rows(desk.copy(listed["inspected"])) == ["ours"]
+    assert "companions" in desk.resolve(listed["inspected"], "ours", code=1)
+    desk.resolve(listed["inspected"], "ours", "--force")
+    for suffix in ("-wal", "-shm"):
+        os.remove(desk.there / f"interrupted{suffix}")
+    desk.copy(listed["interrupted"]).rename(desk.here / "interrupted")
+    desk.resolve(listed["theirs"], "theirs")
+    desk.resolve("all", "ours")
+    assert [rows(desk.there / name) for name in names] == [["ours"]] * 3 + [["theirs"]]
+    assert sorted(os.listdir(desk.there)) == names
+
+
+def test_a_database_that_was_opened_since_is_not_mixed_with_its_journal(desk):
+    create_databases(desk.there, "db")
+    desk.leave()
+    for directory, who in ((desk.here, "ours"), (desk.there, "theirs")):
+        with closing(sqlite3.connect(directory / "db", isolation_level=None)) as db:
+            db.execute("insert into t values (?)", [who])
+    (conflict,) = desk.come_back().values()
+    with closing(sqlite3.connect(desk.there / "db")) as db:
+        db.execute("select * from t").fetchall()
+        assert "is locked" in desk.resolve(conflict, "ours", "--force", code=1)
+    insert_into_wal(desk.there, "later", "db")
+    assert "--force" in desk.resolve(conflict, "ours", code=1)
+    desk.resolve(conflict, "ours", "--force")
+    assert rows(desk.there / "db") == ["ours"]
+
+
+def test_a_refused_save_is_sent_to_the_saved_file(desk, standing):
+    cluster, name = standing.cluster, f"v{next(NAMES)}"
+    cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")
+    desk.here, desk.there = desk.point / name, desk.there.parent / name
+    write(desk.there, "base", "backup", "renamed")
+    desk.leave()
+    save_with_backup(desk.here / "backup", LARGE)
+    (desk.here / "backup~").unlink()
+    write(desk.here, LARGE, "temporary")
+    (desk.here / "temporary").rename(desk.here / "renamed")
+    desk.come_back()
+    cluster.call("volume", "set", cluster.folder, name, "--quota", "none")
+    desk.resolve("all", "ours")
+    desk.check({"backup": LARGE, "renamed": LARGE})
 
 
 def test_a_mount_of_one_volume_with_limited_access(embedded):

@@ -81,6 +81,7 @@ class Places:
         *,
         theirs: Attributes | None = None,
         ours: Made | None = None,
+        logged: bytes = b"",
         kept: str = "",
         base: str = "",
         companions: Iterable[bytes] = (),
@@ -90,10 +91,13 @@ class Places:
 
         ``theirs``: the version of the others; by default ``ours.theirs``. ``ours``: this machine's
         version on the servers, in the same directory. Both have the servers' inode numbers.
-        ``kept``: this machine's version in the cache directory; see ``report_kept``. For the rest
-        see ``Conflict``. The versions of ``companions`` are recorded when the log is empty.
+        ``logged``: in place of ``ours``, the name that a change in the log will give this machine's
+        version. ``kept``: that version in the cache directory; see ``report_kept``. For the rest
+        see ``Conflict``. The versions of ``logged`` and ``companions`` are recorded when the log is
+        empty.
         """
-        copy = None if ours is None else (place[0], ours.name)
+        name, suffixes = logged if ours is None else ours.name, list(companions)
+        copy = (place[0], name) if name else None
         conflict = Conflict(
             *(why, self.path(*place), kept if copy is None else self.path(*copy), detail),
             time_ns=self.now_ns,
@@ -102,9 +106,9 @@ class Places:
             their_version=theirs or (ours.theirs if ours else None),
             our_place=None if copy is None else self.there(copy),
             our_version=None if ours is None else ours.attributes,
-            companions=list(companions),
+            companions=suffixes,
             redo=redo,
-            is_pending=ours is not None,
+            is_pending=bool(name or suffixes),
         )
         self._conflicts.add(conflict)
 

@@ -86,31 +86,50 @@ def has_tree(conflict: Conflict) -> bool:
 async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) -> None:
     """Fix the versions of the conflicts that no logged change affects any more. ``meta``: the
     servers themselves."""
-    digests = Digests(meta, lambda inode: inode)
     for number in local.conflicts.pending():
         await trio.lowlevel.checkpoint()
         conflict = local.conflicts.get(number)
-        if conflict is None or conflict.our_version is None:
+        if conflict is None:
             continue
-        has_digests = conflict.companions or has_tree(conflict)
-        if local.log.touches(numbers.here(conflict.our_version.inode)):
+        ours = conflict.our_version
+        if ours is None or conflict.companions or has_tree(conflict):
+            if local.log:
+                continue
+            try:
+                conflict = await _with_versions(meta, conflict)
+            except TideError as error:  # without the versions, ``resolve`` needs --force
+                if error.code in UNREACHABLE:
+                    raise
+        elif local.log.touches(numbers.here(ours.inode)):
             continue
-        if has_digests and local.log:
-            continue
-        theirs = ours = 0
-        try:
-            if conflict.companions:
-                theirs = await _of_set(digests, conflict.place, conflict.companions)
-                ours = await _of_set(digests, conflict.our_place, conflict.companions)
-            elif has_digests:
-                ours = await digests.of_tree(conflict.our_version.inode)
-        except TideError as error:  # without a digest, ``resolve`` needs --force
-            if error.code in UNREACHABLE:
-                raise
         if local.conflicts.get(number) is not None:
-            complete = replace(conflict, is_pending=False, their_digest=theirs, our_digest=ours)
-            local.conflicts.put(number, complete)
+            local.conflicts.put(number, replace(conflict, is_pending=False))
 
 
-async def _of_set(digests: Digests, place: Place | None, suffixes: Iterable[bytes]) -> int:
-    return 0 if place is None else await digests.of_set(place.directory, place.name, suffixes)
+async def _with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
+    digests = Digests(meta, lambda inode: inode)
+    name, copy = await _direct(meta, conflict.place), await _direct(meta, conflict.our_place)
+    if copy is not None and conflict.our_version is None:
+        conflict = replace(conflict, our_version=await lookup(meta, *copy))
+    if conflict.companions:
+        return replace(
+            conflict,
+            their_digest=await digests.of_set(*name, conflict.companions) if name else 0,
+            our_digest=await digests.of_set(*copy, conflict.companions) if copy else 0,
+        )
+    if conflict.our_version is not None and has_tree(conflict):
+        return replace(conflict, our_digest=await digests.of_tree(conflict.our_version.inode))
+    return conflict
+
+
+async def _direct(meta: MetaServers, place: Place | None) -> tuple[int, bytes] | None:
+    """The parent directory and the last name of a place."""
+    if place is None:
+        return None
+    directory, (*parents, name) = place.directory, place.name.split(b"/")
+    for parent in parents:
+        found = await lookup(meta, directory, parent)
+        if found is None:
+            return None
+        directory = found.inode
+    return directory, name

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 from ....fs.attributes import Attributes, Kind, was_only_marked
 from ....fs.errors import Code, TideError
 from ....fs.messages.mount import Companion, ConflictEntry, ConflictState, Located, RefusedChange
 from ..disconnected.conflicts import Action, Conflict
+from ..disconnected.file_sets import SUFFIXES
 from ..disconnected.servers import DisconnectableServers
 from .digests import Digests, has_tree
 from .locator import Found, Locator
@@ -78,10 +80,13 @@ class Inspector:
             changes = self._changes(OURS, name, ours)
         else:
             changes = await self._changes_of_both(conflict, versions)
-        companions = [
-            Companion(await self._beside(name, suffix), await self._beside(copy, suffix))
-            for suffix in conflict.companions
-        ]
+        companions = await self._companions(versions, conflict.companions)
+        if conflict.companions and not has_ours:
+            changes += await self._changes_of_sets(conflict, versions)
+        elif not conflict.companions and (conflict.ours or conflict.their_version):
+            companions = await self._new_companions(versions)
+            if companions:
+                changes.append(f"{shown(name.path)} or its copy has a database journal now")
         refused, redo = None, conflict.redo
         if redo is not None:
             to = Found() if redo.to is None else await self._locator.find(redo.to, None)
@@ -101,7 +106,35 @@ class Inspector:
             cache,
             has_ours,
             is_removed,
+            is_unversioned=conflict.place is None,
         )
+
+    async def _companions(self, versions: Versions, suffixes: Iterable[bytes]) -> list[Companion]:
+        name, copy = versions
+        return [
+            Companion(await self._beside(name, suffix), await self._beside(copy, suffix))
+            for suffix in suffixes
+        ]
+
+    async def _new_companions(self, versions: Versions) -> list[Companion]:
+        """A database that was closed at the time of the conflict may be in use now."""
+        with suppress(TideError):  # offline, the cached names have to do
+            found = await self._companions(versions, SUFFIXES)
+            if any(one.theirs.inode or one.ours.inode for one in found):
+                return found
+        return []
+
+    async def _changes_of_sets(self, conflict: Conflict, versions: Versions) -> list[str]:
+        (name, copy), changes = versions, []
+        sides = [] if copy is None else [(OURS, copy, conflict.our_digest)]
+        if copy != name:
+            sides.append((THEIRS, name, conflict.their_digest))
+        suffixes = ", ".join(map(shown, conflict.companions))
+        for side, main, recorded in sides:
+            if main.directory:
+                now = await self._digests.of_set(main.directory, main.name, conflict.companions)
+                changes += _digest_changes(f"the companions ({suffixes}) of {side}", recorded, now)
+        return changes
 
     async def _beside(self, main: Found | None, suffix: bytes) -> Located:
         if main is None or not main.directory:
@@ -121,12 +154,6 @@ class Inspector:
         if copy is None:
             return changes
         changes += self._changes(OURS, copy, conflict.our_version)
-        sides = (THEIRS, name, conflict.their_digest), (OURS, copy, conflict.our_digest)
-        for side, main, recorded in sides if conflict.companions else ():
-            if main.directory:
-                now = await self._digests.of_set(main.directory, main.name, conflict.companions)
-                suffixes = ", ".join(map(shown, conflict.companions))
-                changes += _digest_changes(f"the companions ({suffixes}) of {side}", recorded, now)
         if has_tree(conflict) and copy.attributes and self._is(copy, conflict.our_version):
             now = await self._digests.of_tree(copy.attributes.inode)
             changes += _digest_changes(f"the files in {OURS}", conflict.our_digest, now)
