@@ -107,8 +107,13 @@ class Limits(Protocol):
         """Whether a change may be in a batch."""
         ...
 
-    async def whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
-        """The first units, up to a save that could fail half-way."""
+    def directories(self, run: Sequence[Item]) -> set[int]:
+        """Further directories whose attributes ``ordinary`` needs."""
+        ...
+
+    async def ordinary(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
+        """The first units, up to one that belongs to a group. ``now``: the inodes on the
+        servers."""
         ...
 
 
@@ -158,7 +163,7 @@ class Batches:
         try:
             units = await self._readable(await self._unchanged(units))
             if self.limits is not None:
-                units = await self.limits.whole_saves(units, self._seen)
+                units = await self.limits.ordinary(units, self._seen)
             run = [item for unit in units for item in unit]
             if run:
                 await self._upload(run, staged)
@@ -244,6 +249,8 @@ class Batches:
         run = [item for unit in units for item in unit]
         made = {item.change.made for item in run} - {0}
         bases = {inode for item in run for inode in based_on(item)} - made
+        if self.limits is not None:
+            bases |= self.limits.directories(run)
         now = await self._there.attributes({self._numbers.there(inode): inode for inode in bases})
         self._seen = now
         for inode, attributes in now.items():

@@ -12,28 +12,28 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from itertools import count
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import count, takewhile
 
 import trio
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
-from ....fs.messages.meta import Publish
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
-from ..disconnected.logged import Place, place_freed_by, places_of, request_of
+from ..disconnected.logged import Place, place_freed_by, request_of
 from ..disconnected.records import LoggedChange
 from .batch import Item, Unit
 from .git_refs import GitReferences
 from .group_sender import Found, GroupSender, Plan
-from .groups import Group, group_at, is_simple, save_of
+from .groups import Group, group_at, is_simple, places_concerned, save_of
 from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, ROOM_PATIENCE_S
 from .places import Places
 from .questions import Questions
 from .remote import UNREACHABLE
+from .their_sets import TheirSets
 from .withdrawals import Withdrawals
 
 log = logging.getLogger(__name__)
@@ -53,6 +53,7 @@ class GroupRules:
         git: GitReferences,
     ) -> None:
         self._git = git
+        self._their_sets = TheirSets(local, numbers, questions)
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._questions = questions
@@ -67,10 +68,7 @@ class GroupRules:
 
     def set_of(self, change: LoggedChange) -> FileSet | None:
         """The set of which a change is a part."""
-        request = request_of(change)
-        places = places_of(request)
-        if isinstance(request, Publish):
-            places = [self._tree.place(request.inode) or (0, b"")]
+        places = places_concerned(self._tree, change)
         return next(filter(None, map(self._log.sets.of, places)), None)
 
     def is_ordinary(self, number: int, change: LoggedChange) -> bool:
@@ -79,7 +77,17 @@ class GroupRules:
             return False
         return number in self._alone or self.set_of(change) is None
 
-    async def whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
+    def directories(self, run: Sequence[Item]) -> set[int]:
+        """The directories in which others may have created companions."""
+        return {directory for directory, _ in self._their_sets.places(one.change for one in run)}
+
+    async def ordinary(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
+        """The longest beginning of a run that may be an ordinary batch."""
+        await self._their_sets.find(self._their_sets.places(one[0].change for one in units), now)
+        plain = takewhile(lambda unit: self.is_ordinary(unit[0].number, unit[0].change), units)
+        return await self._whole_saves(list(plain), now)
+
+    async def _whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
         """The longest beginning of a run in which no save can fail half-way. ``now``: the files
         that the run replaces, on the servers."""
         saves = [
@@ -122,6 +130,9 @@ class GroupRules:
             return True
         if number in self._alone:
             return False
+        if places := self._their_sets.places([change]):
+            here = {self._numbers.there(directory): directory for directory, _ in places}
+            await self._their_sets.find(places, await self._questions.attributes(here))
         files = self.set_of(change)
         if files is not None:
             return await self._attempt(lambda: self._set_group(files), files)

@@ -80,6 +80,14 @@ def _named(change: LoggedChange) -> tuple[int, ...]:
     return change.made, change.target, change.displaced, linked
 
 
+def places_concerned(tree: Tree, change: LoggedChange) -> list[Place]:
+    """The names that a change uses, and the current name of a file that it creates or writes."""
+    request = request_of(change)
+    inode = request.inode if isinstance(request, Publish) else change.made
+    current = tree.place(inode) if inode else None
+    return [*places_of(request), *([current] if current else [])]
+
+
 def inode_before(log: ChangeLog, tree: Tree, place: Place) -> int:
     """The inode that has a name before all changes in the log, or 0."""
     if not log.trails.at(place):

@@ -7,8 +7,8 @@ import trio
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.limits import CONFIRMED_MAX
-from ....fs.messages.meta import GetAttributes, GetSpace, Lookup
+from ....fs.limits import CONFIRMED_MAX, READDIR_ENTRIES_MAX
+from ....fs.messages.meta import GetAttributes, GetSpace, Lookup, ReadDirectory
 from ....fs.messages.promises import Confirm
 from ...servers.interface import MetaServers
 
@@ -51,6 +51,22 @@ class Questions:
             if error.code not in MISSED:
                 raise
             return 0
+
+    async def names(self, directory: int) -> list[bytes]:
+        """All names in a directory; none if it does not exist."""
+        names: list[bytes] = []
+        cookie = 0
+        while True:
+            try:
+                page = await self._meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+            except TideError as error:
+                if error.code not in (*MISSED, Code.ACCESS_DENIED):
+                    raise
+                return names
+            names += [entry.name for entry in page.entries]
+            if page.end:
+                return names
+            cookie = page.entries[-1].cookie
 
     async def limited(self, directories: Iterable[int]) -> set[int]:
         """Those of these directories that are in a volume with a quota."""

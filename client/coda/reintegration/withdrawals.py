@@ -95,9 +95,12 @@ class Withdrawals:
     def _report_fork(
         self, files: FileSet, group: Group, found: Found, copy: FileSet | None
     ) -> None:
-        if copy is None:
+        if copy is None or not any(group.after[place] for place in files.places):
+            copy = None
             why = Why.REMOVE_UPDATE
-            detail = "it was removed here, and others have changed it or its journal: it stays"
+            detail = (
+                "it was removed or moved here, and others have changed it or its journal: it stays"
+            )
         elif copy.name == files.name:
             why, detail = Why.UPDATE_REMOVE, "others have removed it: it stays"
         else:

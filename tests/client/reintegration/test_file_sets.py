@@ -3,6 +3,7 @@
 import itertools
 
 import pytest
+from tidefs.client.coda.reintegration import their_sets
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -163,3 +164,28 @@ async def test_a_set_is_refused_as_a_whole(autojump_clock, two):
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {DB: b"base"}
         assert {one.kind for one in anna.conflicts()} == {"refused"}
+
+
+@pytest.mark.parametrize("listed_max", [0, 100], ids=["large directory", "small directory"])
+@pytest.mark.parametrize(
+    ("edit", "ours"),
+    [
+        ([("remove", DB)], {}),
+        ([("put", DB, b"anna")], {COPY: b"anna"}),
+        ([("put", "/new", b"anna"), ("move", "/new", DB)], {COPY: b"anna"}),
+        ([("move", DB, "/moved")], {"/moved": b"base"}),
+    ],
+    ids=["removed", "written", "replaced", "moved"],
+)
+async def test_a_companion_that_only_the_servers_have(
+    autojump_clock, two, monkeypatch, listed_max, edit, ours
+):
+    monkeypatch.setattr(their_sets, "LISTED_MAX", listed_max)
+    async with two() as (anna, bert):
+        await anna.put(DB, b"base")
+        await anna.leave()
+        await play(anna, edit)
+        await bert.put(WAL, b"bert")
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {DB: b"base", WAL: b"bert", **ours}
+        assert [one.path for one in anna.conflicts()] == [DB]
