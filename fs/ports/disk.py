@@ -67,6 +67,10 @@ class File(Protocol):
 
     def size(self) -> int: ...
 
+    def data_ranges(self) -> list[tuple[int, int]]:
+        """The ranges (start, end) outside of which the file has only holes."""
+        ...
+
     def fileno(self) -> int:
         """The file descriptor, for passing the file to the kernel."""
         ...

@@ -259,6 +259,20 @@ class RealFile:
         except OSError as error:
             self._fail(error, "asking for the size of")
 
+    def data_ranges(self) -> list[tuple[int, int]]:
+        # lseek(2): ENXIO behind the last data; a file system without holes reports all as data.
+        found: list[tuple[int, int]] = []
+        end = 0
+        try:
+            while True:
+                start = os.lseek(self._descriptor, end, os.SEEK_DATA)
+                end = os.lseek(self._descriptor, start, os.SEEK_HOLE)
+                found.append((start, end))
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                self._fail(error, "looking for holes in")
+        return found
+
     def fileno(self) -> int:
         return self._descriptor
 

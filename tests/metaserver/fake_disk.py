@@ -159,6 +159,9 @@ class FakeFile:
     def size(self) -> int:
         return len(self._node.data)
 
+    def data_ranges(self) -> list[tuple[int, int]]:
+        return [(0, len(self._node.data))]
+
     def truncate(self, length: int) -> None:
         del self._node.data[length:]
         self._disk.grow(self._node, length)

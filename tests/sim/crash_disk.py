@@ -192,6 +192,12 @@ class CrashFile:
         self._check()
         return len(self._inode.cache)
 
+    def data_ranges(self) -> list[tuple[int, int]]:
+        self._check()
+        cache = self._inode.cache
+        pages = ((at, min(at + PAGE_BYTES, len(cache))) for at in range(0, len(cache), PAGE_BYTES))
+        return [(start, end) for start, end in pages if cache.count(0, start, end) < end - start]
+
     def truncate(self, length: int) -> None:
         self._check()
         before = len(self._inode.allocated)

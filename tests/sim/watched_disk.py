@@ -91,6 +91,10 @@ class WatchedFile:
         self._disk.check()
         return self._file.size()
 
+    def data_ranges(self) -> list[tuple[int, int]]:
+        self._disk.check()
+        return self._file.data_ranges()
+
     def truncate(self, length: int) -> None:
         self._disk.check()
         self._file.truncate(length)
