@@ -45,6 +45,7 @@ OF_ALL_CLIENTS = frozenset(
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
+        *(chunk.GetFingerprints, chunk.GetChunkRanges, chunk.AssembleChunk),
         *(volumes.ListVolumes, raft.GetMember, tree_size.GetTreeSize),
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         *(own_snapshots.SetOwnSchedule, own_snapshots.ListOwnSnapshots),

@@ -13,6 +13,7 @@ from tidefs.fs import acl
 from tidefs.fs import snapshot_inodes as views
 from tidefs.fs.attributes import MODE_XATTR
 from tidefs.fs.codec import convert, pack, unpack
+from tidefs.fs.fingerprints import new_digest
 from tidefs.fs.limits import CHUNK_BYTES, FRAME_HEADER_MAX_BYTES, INLINE_MAX_BYTES, LOCK_END
 from tidefs.fs.messages import chunk, meta, modlog
 from tidefs.fs.messages.base import Notice
@@ -166,6 +167,8 @@ class Hostile:
             "index": place.index,
             "version": place.version + choose((0, choose(range(12)))),
             "source_version": 0,
+            "seed": 0,
+            "digest": new_digest(0).digest(),  # of a chunk without parts
             "source_handle": source.handle,
             "source_capability": source_capability,
             "log": self._log.log,
@@ -239,6 +242,11 @@ class Hostile:
         if info.cls is meta.Step:
             kind = choose([one for one in kinds() if one is not meta.Compound])
             return [kind.METHOD, self._plausible_fields(kind, leaves)[0]]
+        if info.cls is chunk.ChunkSource:
+            names = ("handle", "version", "capability")
+            subject = subject | {name: subject[f"source_{name}"] for name in names}
+        elif info.cls is chunk.ChunkPart:
+            subject = subject | {"source": 0, "source_offset": 0}
         if info.cls is not modlog.Made:
             return self._struct(info.fields, subject, leaves)
         kind, inode, length = choose(modlog.LOGGED), 0, 0
