@@ -16,7 +16,10 @@ from ..fs.errors import Code, TideError
 from ..fs.limits import SESSION_LEASE_MS
 from ..fs.messages.access import OWNER, Access
 from ..fs.messages.chunk import (
+    AssembleChunk,
     CloneChunk,
+    GetChunkRanges,
+    GetFingerprints,
     Keys,
     LocateChunk,
     ReadChunk,
@@ -26,6 +29,7 @@ from ..fs.messages.chunk import (
 from ..fs.messages.hello import CLIENT
 from ..fs.ports.network import Speaker
 from ..fs.rpc.peer import Incoming
+from .validation import check_sources
 from .write_floor import in_snapshot
 
 Handler = Callable[[Incoming], Awaitable[None] | None]
@@ -75,7 +79,7 @@ class CapabilityCheck:
             if number == OWNER:
                 return  # the cluster is being closed
             raise TideError(Code.UNAVAILABLE, "this chunkserver has no keys of the leader yet")
-        if isinstance(request, ReadChunk | LocateChunk):
+        if isinstance(request, ReadChunk | LocateChunk | GetFingerprints | GetChunkRanges):
             self._require(keys, request.capability, request.handle, TO_READ)
         elif isinstance(request, SyncChunk):
             self._require(keys, request.capability, request.handle, TO_SYNC)
@@ -84,6 +88,11 @@ class CapabilityCheck:
         elif isinstance(request, CloneChunk):
             self._require_write(keys, request)
             self._require(keys, request.source_capability, request.source_handle, TO_READ)
+        elif isinstance(request, AssembleChunk):
+            self._require_write(keys, request)
+            check_sources(request.sources)
+            for source in request.sources:
+                self._require(keys, source.capability, source.handle, TO_READ)
         else:
             raise TideError(Code.WRONG_ROLE, f"no capability allows {type(request).__name__}")
 
@@ -91,7 +100,7 @@ class CapabilityCheck:
         if not allows(shown, (*keys.keys, *self._retired), handle, rights):
             raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
-    def _require_write(self, keys: Keys, request: WriteChunk | CloneChunk) -> None:
+    def _require_write(self, keys: Keys, request: WriteChunk | CloneChunk | AssembleChunk) -> None:
         if not allows(request.capability, keys.keys, request.handle, TO_WRITE):
             self._require(keys, request.capability, request.handle, TO_WRITE)
             raise in_snapshot(request.handle, request.version)  # its key is retired

@@ -10,14 +10,17 @@ from typing import Any
 import trio
 
 from ..fs.errors import Code, TideError
+from ..fs.fingerprints import pack_segments
 from ..fs.ids import ChunkHandle, ChunkVersion
 from ..fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ..fs.messages.base import Done, Request
 from ..fs.messages.chunk import (
+    AssembleChunk,
     BlockSums,
     ChunkData,
     ChunkDigest,
     ChunkFile,
+    ChunkRanges,
     CloneChunk,
     Cloned,
     CopyChunk,
@@ -25,6 +28,8 @@ from ..fs.messages.chunk import (
     DigestChunk,
     FetchAhead,
     GetBlockSums,
+    GetChunkRanges,
+    GetFingerprints,
     LocateChunk,
     ReadAll,
     ReadChunk,
@@ -37,7 +42,9 @@ from ..fs.messages.chunk import (
 from ..fs.messages.hello import METASERVER
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
+from .chunk_summaries import fingerprints, stored_ranges
 from .leader_fence import TermFence
+from .replication.assemble_chunk import assemble_chunk
 from .replication.clone_chunk import Committing, clone_chunk
 from .replication.copy_chunk import copy_chunk
 from .replication.fetch_ahead import FetchedAhead
@@ -55,6 +62,7 @@ Handler = Callable[[Incoming], Awaitable[None] | None]
 
 COPIES_MAX = 4
 CLONES_MAX = 4
+FINGERPRINTINGS_MAX = 4
 
 
 class Service:
@@ -87,6 +95,7 @@ class Service:
         self._clones = trio.CapacityLimiter(CLONES_MAX)
         self._leader_clones = trio.CapacityLimiter(CLONES_MAX)
         """Separate, because a client can delay its clones by naming sources that do not answer."""
+        self._fingerprintings = trio.CapacityLimiter(FINGERPRINTINGS_MAX)
         write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
         self._handlers: dict[type[Request[Any]], Handler] = {
             ReadChunk: self._read,
@@ -95,6 +104,9 @@ class Service:
             CloneChunk: self._clone,
             LocateChunk: self._locate,
             GetBlockSums: self._get_block_sums,
+            GetFingerprints: self._get_fingerprints,
+            GetChunkRanges: self._get_chunk_ranges,
+            AssembleChunk: self._assemble,
         }
         self._leader_handlers: dict[type[Request[Any]], Callable[[Incoming], Awaitable[None]]] = {
             SetVersion: self._set_version,
@@ -212,6 +224,30 @@ class Service:
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))
 
+    async def _assemble(self, incoming: Incoming) -> None:
+        request, floor = incoming.request, self._floor
+        assert isinstance(request, AssembleChunk)
+        floor.check(request.handle, request.version)
+        held = partial(floor.held, request.handle, request.version, floor.version)
+        async with self._clones:
+            await assemble_chunk(self._store, self._peers, self._server, request, held)
+        self._write_order.begin(request.handle, request.version)
+        incoming.reply(Done())
+
+    async def _get_fingerprints(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, GetFingerprints)
+        self._recent_version(request.handle, request.version)
+        async with self._fingerprintings:
+            segments = await fingerprints(self._store, request)
+        incoming.reply(Done(), [pack_segments(segments)])
+
+    async def _get_chunk_ranges(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, GetChunkRanges)
+        self._recent_version(request.handle, request.version)
+        incoming.reply(ChunkRanges(await stored_ranges(self._store, request.handle)))
+
     def _recent_version(self, handle: int, version_min: int) -> ChunkVersion:
         version = self._store.version(handle)
         if version is None:
@@ -296,4 +332,6 @@ def _handles_of(request: Request[Any]) -> Iterable[int]:
         return [handle for handle, _ in request.chunks]
     if isinstance(request, CloneChunk):
         return request.handle, request.source_handle
+    if isinstance(request, AssembleChunk):
+        return request.handle, *(source.handle for source in request.sources)
     return (getattr(request, "handle", 0),)

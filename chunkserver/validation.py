@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from ..fs.errors import Code, TideError
-from ..fs.limits import REPLICAS_MAX
+from ..fs.limits import ASSEMBLED_SOURCES_MAX, REPLICAS_MAX
+from ..fs.messages.chunk import ChunkSource
 from ..fs.messages.places import ServerPlace
 
 NUMBER_END = 1 << 63
@@ -35,3 +36,12 @@ def check_places(places: Sequence[ServerPlace]) -> None:
                 f"replica {place.server:x}: a chunkserver has a positive id, and at most"
                 f" {ADDRESSES_MAX} addresses of {ADDRESS_MAX} characters",
             )
+
+
+def check_sources(sources: Sequence[ChunkSource]) -> None:
+    """INVALID unless a chunk can be assembled from these."""
+    if len(sources) > ASSEMBLED_SOURCES_MAX:
+        detail = f"{len(sources)} sources; the limit is {ASSEMBLED_SOURCES_MAX}"
+        raise TideError(Code.INVALID, detail)
+    for source in sources:
+        check_places(source.replicas)

@@ -48,9 +48,12 @@ async def clone_chunk(
     """
     _check(store, request)
     last = TideError(Code.NO_CHUNK, f"chunk {request.source_handle:016x}: no source was named")
-    for read in _sources(store, peers, server, request):
+    source = request.source_handle, request.source_version, request.sources
+    for read in readers(store, peers, server, *source):
         try:
-            return await _make(store, request, read, committing)
+            store.check_room(_room_bytes(store, request))
+            fill = partial(_fill, store, request, read)
+            return await make_chunk(store, request.handle, request.version, fill, committing)
         except TideError as error:
             if error.code in OF_THE_CLONE:
                 raise
@@ -68,41 +71,41 @@ def _check(store: Store, request: CloneChunk) -> None:
     check_places(request.sources)
     if request.handle == request.source_handle:
         raise TideError(Code.INVALID, f"chunk {request.handle:016x} cannot be its own clone")
-    _check_version(store, request)
+    check_version(store, request.handle, request.version)
 
 
-def _check_version(store: Store, request: CloneChunk) -> None:
+def check_version(store: Store, handle: int, version: int) -> None:
     """Only a grant raises the version of a chunk."""
-    version = store.version(request.handle)
-    if version is not None and version != request.version:
-        raise stale_version(request.handle, version, f"{request.version:x}")
+    here = store.version(handle)
+    if here is not None and here != version:
+        raise stale_version(handle, here, f"{version:x}")
 
 
-def _sources(store: Store, peers: PeerPool, server: int, request: CloneChunk) -> list[Read]:
-    """The named sources, this server first. Other replicas may have lost bytes in a crash."""
-    places = sorted(request.sources, key=lambda place: place.server != server)
+def readers(
+    store: Store, peers: PeerPool, server: int, handle: int, version: int, places: list[ServerPlace]
+) -> list[Read]:
+    """The named replicas, this server first. Other replicas may have lost bytes in a crash."""
     return [
-        partial(_read, store, request)
+        partial(_read, store, handle, version)
         if place.server == server
-        else partial(_fetch, peers, request, place)
-        for place in places
+        else partial(_fetch, peers, place, handle, version)
+        for place in sorted(places, key=lambda place: place.server != server)
     ]
 
 
-async def _read(store: Store, request: CloneChunk, offset: int, length: int) -> Buffer:
-    handle, version = request.source_handle, store.version(request.source_handle)
+async def _read(store: Store, handle: int, version_min: int, offset: int, length: int) -> Buffer:
+    version = store.version(handle)
     if version is None:
         raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
-    if version < request.source_version:
-        raise stale_version(handle, version, f"at least {request.source_version:x}")
+    if version < version_min:
+        raise stale_version(handle, version, f"at least {version_min:x}")
     return await store.read(handle, offset, length)
 
 
 async def _fetch(
-    peers: PeerPool, request: CloneChunk, place: ServerPlace, offset: int, length: int
+    peers: PeerPool, place: ServerPlace, handle: int, version: int, offset: int, length: int
 ) -> Buffer:
-    question = ReadChunk(request.source_handle, request.source_version, offset, length)
-    return (await peers.exchange(place, question))[1]
+    return (await peers.exchange(place, ReadChunk(handle, version, offset, length)))[1]
 
 
 def _room_bytes(store: Store, request: CloneChunk) -> int:
@@ -111,15 +114,21 @@ def _room_bytes(store: Store, request: CloneChunk) -> int:
     return request.length if source is None else min(request.length, source.stored_bytes)
 
 
-async def _make(store: Store, request: CloneChunk, read: Read, committing: Committing) -> int:
-    store.check_room(_room_bytes(store, request))
-    staged = store.stage(ChunkHandle(request.handle), ChunkVersion(request.version))
+async def make_chunk(
+    store: Store,
+    handle: int,
+    version: int,
+    fill: Callable[[StagedChunk], Awaitable[None]],
+    committing: Committing,
+) -> int:
+    """Make a chunk on stable storage with the bytes that ``fill`` adds; its digest."""
+    staged = store.stage(ChunkHandle(handle), ChunkVersion(version))
     try:
-        await _fill(store, request, read, staged)
+        await fill(staged)
         digest = staged.digest()
         await staged.sync()  # first, because a snapshot waits for the commit
         async with committing():
-            _check_version(store, request)
+            check_version(store, handle, version)
             await staged.commit()
         return digest
     finally:

@@ -159,6 +159,74 @@ class GetBlockSums(Request[BlockSums]):
     version: int
 
 
+@method(0x0B00)
+class GetFingerprints(Request[Done]):
+    """Cut a range of a chunk into segments by their content. Payload of the reply: the length and
+    the fingerprint of each (`fs/fingerprints.py`). The last one ends with the range or the chunk.
+
+    Errors as for ReadChunk. NOT_SUPPORTED: the server lacks the library that cuts.
+    """
+
+    handle: int
+    version: int
+    offset: int
+    length: int
+    seed: int
+    capability: bytes = b""
+
+
+class ChunkRanges(Message):
+    """The ranges (start, end) of a chunk that are stored, in whole blocks; the rest are zeros."""
+
+    ranges: list[tuple[int, int]]
+
+
+@method(0x0B01)
+class GetChunkRanges(Request[ChunkRanges]):
+    """Ask where a chunk has holes. Errors as for ReadChunk."""
+
+    handle: int
+    version: int
+    capability: bytes = b""
+
+
+class ChunkSource(Message):
+    """A chunk that is read, at this version or a newer one."""
+
+    handle: int
+    version: int
+    replicas: list[ServerPlace]
+    capability: bytes
+
+
+class ChunkPart(Message):
+    """``length`` bytes at ``offset`` of a new chunk are at ``source_offset`` of the source with the
+    index ``source``."""
+
+    offset: int
+    length: int
+    source: int
+    source_offset: int
+
+
+@method(0x0B02)
+class AssembleChunk(Request[Done]):
+    """Make the new chunk ``handle`` from ``parts`` of other chunks, in ascending order, with holes
+    between them. Otherwise as CloneChunk; never send it twice at one version.
+
+    ``digest``: XXH3-128 with ``seed`` of the bytes of all parts. LAYOUT_CHANGED: the sources have
+    other bytes, and no chunk was made.
+    """
+
+    handle: int
+    version: int
+    sources: list[ChunkSource]
+    parts: list[ChunkPart]
+    seed: int
+    digest: bytes
+    capability: bytes = b""
+
+
 # --- metaserver to chunkserver -----------------------------------------------------------------
 
 

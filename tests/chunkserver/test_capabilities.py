@@ -7,6 +7,7 @@ import trio
 from tidefs.chunkserver.capabilities import CapabilityCheck
 from tidefs.fs.access.capabilities import KEY_BYTES, Right, capability
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.fingerprints import new_digest
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages import chunk
 from tidefs.fs.messages.hello import CLIENT
@@ -52,12 +53,16 @@ class Guarded:
         places = [self.server.place]
         shown = capability(key, handle, right) if key else b""
         clone = capability(key, handle + CLONE - CHUNK, right) if key else b""
+        source = chunk.ChunkSource(CHUNK, 1, places, shown)
         return [
             chunk.WriteChunk(CHUNK, 1, 0, True, 0, [], capability=shown),
             chunk.SyncChunk(CHUNK, 1, capability=shown),
             chunk.ReadChunk(CHUNK, 1, 0, 5, shown),
             chunk.CloneChunk(CLONE, 1, CHUNK, 1, 5, places, clone, shown),
             chunk.LocateChunk(CHUNK, 1, shown),
+            chunk.GetFingerprints(CHUNK, 1, 0, 5, 0, shown),
+            chunk.GetChunkRanges(CHUNK, 1, shown),
+            chunk.AssembleChunk(CLONE, 1, [source], [], 0, new_digest(0).digest(), clone),
         ]
 
 
@@ -98,11 +103,11 @@ async def test_the_table_is_right(guarded, column):
 
 
 async def test_a_capability_is_for_one_chunk_and_one_right(guarded):
-    assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 5
+    assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 8
     for request in guarded.requests(KEY, OTHER):
         assert await guarded.ask(LAPTOP, request) is Code.NO_CAPABILITY
     to_read = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY, right=Right.READ)]
-    assert to_read == [Code.NO_CAPABILITY, "done", "done", Code.NO_CAPABILITY, "done"]
+    assert to_read == [*[Code.NO_CAPABILITY, "done", "done"] * 2, "done", Code.NO_CAPABILITY]
 
 
 async def test_a_capability_is_valid_until_the_keys_are_changed_twice(guarded):
@@ -120,13 +125,13 @@ async def test_a_capability_of_a_retired_key_allows_no_write(guarded):
     assert await guarded.ask(LAPTOP, guarded.requests(KEY)[0]) == "done"
     await leader.call(chunk.SetKeys(chunk.Keys([NEW_KEY], []), (KEY,)))
     found = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)]
-    assert found == [Code.STALE_VERSION, "done", "done", Code.STALE_VERSION, "done"]
+    assert found == [*[Code.STALE_VERSION, "done", "done"] * 2, "done", Code.STALE_VERSION]
 
 
 async def test_a_write_only_capability_allows_no_read(guarded):
     requests = guarded.requests(KEY, right=Right.WRITE_ONLY)
     found = [await guarded.ask(LAPTOP, one) for one in requests]
-    assert found == ["done", "done", *[Code.NO_CAPABILITY] * 3]
+    assert found == ["done", "done", *[Code.NO_CAPABILITY] * 6]
 
 
 def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():

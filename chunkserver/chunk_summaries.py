@@ -1,0 +1,35 @@
+"""GetFingerprints and GetChunkRanges: what a client needs to know of a chunk to skip its bytes."""
+
+from functools import partial
+from itertools import groupby
+
+from ..fs.chunk_blocks import BLOCK_BYTES
+from ..fs.errors import Code, TideError
+from ..fs.fingerprints import SEED_END, Segment, cut
+from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES
+from ..fs.messages.chunk import GetFingerprints
+from .storage.store import Store
+
+
+async def fingerprints(store: Store, request: GetFingerprints) -> list[Segment]:
+    """The segments of the range, as far as the chunk goes. INVALID, NOT_SUPPORTED."""
+    offset, length = request.offset, request.length
+    if not (0 <= length <= FINGERPRINTED_MAX_BYTES and 0 <= offset <= CHUNK_BYTES - length):
+        raise TideError(Code.INVALID, f"fingerprints of {length} bytes at {offset} of a chunk")
+    if not 0 <= request.seed < SEED_END:
+        raise TideError(Code.INVALID, f"a seed of {request.seed}")
+    return await cut(partial(store.read, request.handle), offset, offset + length, request.seed)
+
+
+async def stored_ranges(store: Store, handle: int) -> list[tuple[int, int]]:
+    """The runs of blocks that are not holes."""
+    with await store.table.load(handle) as chunk:
+        async with chunk.lock:  # writes at older versions are complete
+            sums = list(chunk.sums)
+    found, start = [], 0
+    for is_stored, run in groupby(sums, key=bool):
+        end = start + len(list(run)) * BLOCK_BYTES
+        if is_stored:
+            found.append((start, end))
+        start = end
+    return found

@@ -1,0 +1,114 @@
+"""AssembleChunk: make a new chunk from ranges of other ones, stored here or elsewhere.
+
+The chunk is made as a clone is (`clone_chunk.py`). It exists only if its bytes have the digest that
+the client has computed from its own copy, so a source that changes meanwhile does no harm.
+"""
+
+import logging
+from functools import partial
+
+import trio
+
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.fingerprints import SEED_END, new_digest
+from ...fs.limits import ASSEMBLED_PARTS_MAX, CHUNK_BYTES, CONTAINER_PIECE_BYTES
+from ...fs.messages.chunk import AssembleChunk
+from ..storage.staged_chunk import StagedChunk
+from ..storage.store import Store
+from ..validation import check_new_chunk, check_sources
+from .clone_chunk import Committing, Read, check_version, make_chunk, readers
+from .peers import PeerPool
+
+log = logging.getLogger(__name__)
+
+
+async def assemble_chunk(
+    store: Store, peers: PeerPool, server: int, request: AssembleChunk, committing: Committing
+) -> None:
+    """Make the new chunk on this ``server``, on stable storage. LAYOUT_CHANGED when the sources do
+    not have the expected bytes; other errors as for a clone."""
+    _check(request)
+    check_version(store, request.handle, request.version)
+    store.check_room(sum(part.length for part in request.parts))
+    sources = [
+        readers(store, peers, server, source.handle, source.version, source.replicas)
+        for source in request.sources
+    ]
+    fill = partial(_fill, store, request, sources)
+    await make_chunk(store, request.handle, request.version, fill, committing)
+
+
+def _check(request: AssembleChunk) -> None:
+    check_new_chunk(request.handle, request.version)
+    check_sources(request.sources)
+    if len(request.parts) > ASSEMBLED_PARTS_MAX:
+        detail = f"{len(request.parts)} parts; the limit is {ASSEMBLED_PARTS_MAX}"
+        raise TideError(Code.INVALID, detail)
+    if not 0 <= request.seed < SEED_END:
+        raise TideError(Code.INVALID, f"a seed of {request.seed}")
+    for source in request.sources:
+        if source.handle == request.handle or not source.replicas:
+            raise TideError(Code.INVALID, f"chunk {source.handle:016x} cannot be a source")
+    end = 0
+    for part in request.parts:
+        if not (
+            part.length > 0
+            and 0 <= part.source < len(request.sources)
+            and 0 <= part.source_offset <= CHUNK_BYTES - part.length
+            and end <= part.offset <= CHUNK_BYTES - part.length
+        ):
+            raise TideError(Code.INVALID, f"{part} is out of order, or not within a chunk")
+        end = part.offset + part.length
+
+
+async def _fill(
+    store: Store, request: AssembleChunk, sources: list[list[Read]], staged: StagedChunk
+) -> None:
+    size = CONTAINER_PIECE_BYTES
+    digest = new_digest(request.seed)
+    piece, piece_start = bytearray(), 0
+
+    def add_piece() -> None:
+        store.check_room(len(piece))
+        staged.add(memoryview(bytes(piece)))
+
+    for part in request.parts:
+        at, end = part.offset, part.offset + part.length
+        while at < end:
+            await trio.lowlevel.checkpoint()
+            if at >= piece_start + size:
+                piece += bytes(size - len(piece))
+                add_piece()
+                piece.clear()
+                piece_start += size
+                continue
+            length = min(end, piece_start + size) - at
+            data = await _read(sources[part.source], part.source_offset + at - part.offset, length)
+            digest.update(data)
+            piece += bytes(at - piece_start - len(piece))
+            piece += data
+            at += length
+    if digest.digest() != request.digest:
+        raise _changed()
+    add_piece()
+
+
+async def _read(replicas: list[Read], offset: int, length: int) -> Buffer:
+    """Read from the first replica that answers. One that fails is removed from the list."""
+    while True:
+        try:
+            data = await replicas[0](offset, length)
+        except TideError as error:
+            if len(replicas) == 1:
+                raise
+            log.info("reading the source of a chunk: %s", error)
+            del replicas[0]
+        else:
+            if len(data) != length:
+                raise _changed()
+            return data
+
+
+def _changed() -> TideError:
+    return TideError(Code.LAYOUT_CHANGED, "the sources of a chunk do not have the expected bytes")
