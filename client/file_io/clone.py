@@ -7,6 +7,8 @@ copies the bytes through its page cache, and reports what is wrong.
 """
 
 import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -23,13 +25,16 @@ from .writeback import Writer
 
 log = logging.getLogger(__name__)
 
+Fill = Callable[[ChunkPlace, int], Awaitable[None]]
+"""Has the chunkservers make a fresh chunk, of at most so many bytes."""
+
 
 class _Plan(NamedTuple):
-    """What to clone. ``chunks``: those of the source, by their index in the target."""
+    """What to clone. ``chunks``: how to make each one, by its index in the target."""
 
     offset: int
     length: int
-    chunks: dict[int, ChunkPlace]
+    chunks: Mapping[int, Fill]
     inline_base: int
 
 
@@ -59,6 +64,16 @@ class Cloner:
                     raise _not_cloned(str(error)) from error
         return plan.length
 
+    async def fill(self, target: File, size: int, chunks: Mapping[int, Fill]) -> None:
+        """Add chunks behind the end of a file that has no inline bytes and no other writer: all of
+        them or none. The file grows to ``size``."""
+        async with self._writer.at_rest(target):
+            base = 0 if target.inline is False else target.version
+            await self._carry_out(_Plan(0, size, chunks, base), target)
+
+    async def _clone(self, source: ChunkPlace, place: ChunkPlace, length: int) -> None:
+        await self._backend.chunks.clone(place, source, length)
+
     # --- what can be cloned ------------------------------------------------------------------
 
     async def _plan(
@@ -79,7 +94,7 @@ class Cloner:
             raise _not_cloned("too few bytes are where chunks can be cloned")
         places = await self._places(source, source_offset, length, found)
         shift = (target_offset - source_offset) // CHUNK_BYTES
-        chunks = {place.index + shift: place for place in places}
+        chunks = {place.index + shift: partial(self._clone, place) for place in places}
         base = before.attributes.data_version if before.inline else 0
         return _Plan(target_offset, length, chunks, base)
 
@@ -109,7 +124,7 @@ class Cloner:
         limit = trio.CapacityLimiter(CLONES_IN_FLIGHT_MAX)
         failures: list[TideError] = []
 
-        async def make(index: int, source: ChunkPlace) -> None:
+        async def make(index: int, source: Fill) -> None:
             async with limit:
                 if failures:
                     return
@@ -129,7 +144,7 @@ class Cloner:
         plan: _Plan,
         target: File,
         index: int,
-        source: ChunkPlace,
+        source: Fill,
         made: dict[int, ChunkPlace],
     ) -> None:
         if index in target.reserved:
@@ -139,7 +154,7 @@ class Cloner:
             raise _not_cloned(f"chunk {index} of the target was written meanwhile")
         made[index] = place
         length = min(CHUNK_BYTES, plan.offset + plan.length - index * CHUNK_BYTES)
-        await self._backend.chunks.clone(place, source, length)
+        await source(place, length)
 
     async def _commit(self, plan: _Plan, target: File, made: dict[int, ChunkPlace]) -> None:
         end = plan.offset + plan.length

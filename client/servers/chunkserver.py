@@ -34,9 +34,14 @@ from ...fs.limits import (
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import (
+    AssembleChunk,
     ChunkData,
     ChunkFile,
+    ChunkPart,
+    ChunkSource,
     CloneChunk,
+    GetChunkRanges,
+    GetFingerprints,
     LocateChunk,
     ReadChunk,
     SyncChunk,
@@ -412,8 +417,6 @@ class ChunkClient:
         """All replicas of ``place`` have the same copy, on stable storage; LAYOUT_CHANGED when the
         source was written meanwhile. No request is sent twice: a late repetition would overwrite
         later writes."""
-        if not place.replicas:
-            raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         request = CloneChunk(
             place.handle,
             place.version,
@@ -424,27 +427,75 @@ class ChunkClient:
             self._capability(place.handle, write=True),
             self._capability(source.handle),
         )
+        if len({done.digest for done in await self._make(place, request)}) > 1:
+            raise TideError(Code.LAYOUT_CHANGED, f"chunk {source.handle:x} was being written")
+
+    async def assemble(
+        self,
+        place: ChunkPlace,
+        sources: Sequence[ChunkPlace],
+        parts: list[ChunkPart],
+        seed: int,
+        digest: bytes,
+    ) -> None:
+        """As ``clone``, from parts of several chunks."""
+        named = [
+            ChunkSource(one.handle, one.version, one.replicas, self._capability(one.handle))
+            for one in sources
+        ]
+        capability = self._capability(place.handle, write=True)
+        request = AssembleChunk(place.handle, place.version, named, parts, seed, digest, capability)
+        await self._make(place, request)
+
+    async def _make(self, place: ChunkPlace, request: Request[R]) -> list[R]:
+        """Send a request that makes a chunk to each replica, once."""
+        if not place.replicas:
+            raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         self._local.changing(place.handle)
         failures: list[TideError] = []
-        digests: set[int] = set()
+        replies: list[R] = []
 
-        async def clone_on(replica: ServerPlace) -> None:
+        async def make_on(replica: ServerPlace) -> None:
             try:
                 done, _ = await self._exchange(
                     replica, request, timeout_ms=SYNC_TIMEOUT_MS, broken_max=0
                 )
-                digests.add(done.digest)
+                replies.append(done)
             except TideError as error:
                 self._note(replica, error)
                 failures.append(error)
 
         async with trio.open_nursery() as nursery:
             for replica in place.replicas:
-                nursery.start_soon(clone_on, replica)
+                nursery.start_soon(make_on, replica)
         if failures:
             raise failures[0]
-        if len(digests) > 1:
-            raise TideError(Code.LAYOUT_CHANGED, f"chunk {source.handle:x} was being written")
+        return replies
+
+    async def fingerprints(self, place: ChunkPlace, offset: int, length: int, seed: int) -> Buffer:
+        """See GetFingerprints."""
+        capability = self._capability(place.handle)
+        request = GetFingerprints(place.handle, place.version, offset, length, seed, capability)
+        return (await self._ask_any(place, request, CALL_TIMEOUT_MS))[1]
+
+    async def stored_ranges(self, place: ChunkPlace) -> list[tuple[int, int]]:
+        """See GetChunkRanges."""
+        request = GetChunkRanges(place.handle, place.version, self._capability(place.handle))
+        return (await self._ask_any(place, request, READ_HEDGE_MS))[0].ranges
+
+    async def _ask_any(
+        self, place: ChunkPlace, request: Request[R], hedge_ms: int
+    ) -> tuple[R, memoryview]:
+        """The reply of the first replica that has one."""
+
+        async def ask(replica: ServerPlace) -> tuple[R, memoryview]:
+            return await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
+
+        try:
+            attempts = [partial(ask, replica) for replica in self._in_order(place)]
+            return (await first_success(attempts, hedge_ms))[1]
+        except AllFailedError as all_failed:
+            raise _read_failure(place, all_failed.errors) from None
 
     async def _report(self, place: ChunkPlace, what: str, failures: dict[int, TideError]) -> None:
         """Report the failures to the metaserver, then raise REPLICA_FAILED."""

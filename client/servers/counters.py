@@ -11,7 +11,8 @@ class Counters:
 
     ``operations``: requests of the kernel, by its name for them. ``waited``: those that could not
     be answered from memory. ``round_trips``: requests to servers, by the name of the message; each
-    attempt counts. ``recalls``: inodes whose promise was recalled.
+    attempt counts. ``recalls``: inodes whose promise was recalled. ``delta_saved_bytes``: bytes
+    of whole files that an upload or a fetch took from a basis instead of the network.
     """
 
     def __init__(self) -> None:
@@ -19,6 +20,7 @@ class Counters:
         self.waited: Counter[str] = Counter()
         self.round_trips: Counter[str] = Counter()
         self.recalls = 0
+        self.delta_saved_bytes = {"upload": 0, "fetch": 0}
 
     def asks(self, request: Request[Any]) -> None:
         """A request is sent."""
@@ -31,4 +33,5 @@ class Counters:
             "waited": dict(self.waited),
             "round_trips": dict(self.round_trips),
             "recalls": self.recalls,
+            "delta_saved_bytes": dict(self.delta_saved_bytes),
         }

@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 from ...fs.codec import Buffer
 from ...fs.messages.base import Message, Request
+from ...fs.messages.chunk import ChunkPart
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
 from ...fs.messages.meta import Layout
 from ...fs.messages.places import ChunkPlace
@@ -247,4 +248,23 @@ class ChunkServers(Protocol):
         """Copy the first ``length`` bytes of a chunk to the fresh chunk ``place``: all its replicas
         have the same bytes then, on stable storage. After a failure some of them may have the copy,
         or get it later."""
+        ...
+
+    async def assemble(
+        self,
+        place: ChunkPlace,
+        sources: Sequence[ChunkPlace],
+        parts: list[ChunkPart],
+        seed: int,
+        digest: bytes,
+    ) -> None:
+        """As ``clone``, from parts of several chunks: see AssembleChunk."""
+        ...
+
+    async def fingerprints(self, place: ChunkPlace, offset: int, length: int, seed: int) -> Buffer:
+        """The packed segments of a range, from any replica: see GetFingerprints."""
+        ...
+
+    async def stored_ranges(self, place: ChunkPlace) -> list[tuple[int, int]]:
+        """The ranges of a chunk that are not holes, from any replica."""
         ...

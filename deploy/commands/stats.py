@@ -67,11 +67,19 @@ def lines(found: Statistics) -> list[str]:
         f"mode {found['mode']}; {found['open_files']:,} files are open,"
         f" {found['dirty_bytes']:,} bytes not yet on the servers, {found['recalls']:,} recalls",
         *connection_lines(found.get("connection")),
+        *_delta_lines(found),
         "",
         *table(asked),
         "",
         *table(trips),
     ]
+
+
+def _delta_lines(found: Statistics) -> list[str]:
+    saved = found.get("delta_saved_bytes", {})  # a mount of release 0.2 has none
+    if not any(saved.values()):
+        return []
+    return [f"delta transfers saved {saved['upload']:,} bytes up and {saved['fetch']:,} bytes down"]
 
 
 def _part(asked: int, waited: int) -> str:

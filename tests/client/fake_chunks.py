@@ -163,6 +163,12 @@ class FakeChunks:
         chunk.synced = bytes(chunk.data)
         cluster.syncs.append(place.handle)
 
+    async def fingerprints(self, place, offset, length, seed):
+        raise TideError(Code.UNKNOWN_METHOD, "GetFingerprints")  # as in release 0.2
+
+    async def stored_ranges(self, place):
+        raise TideError(Code.UNKNOWN_METHOD, "GetChunkRanges")
+
     async def clone(self, place, source, length):
         cluster, weather = self.cluster, self.cluster.weather
         await weather.delay()
