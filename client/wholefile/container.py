@@ -11,9 +11,14 @@ The name says everything, and changes atomically (numbers are hexadecimal). A co
 ``data`` are the ranges with bytes. A container that is changed in place keeps its name, whose
 checksum is wrong then. So the checksum of a container from an earlier mount is verified before its
 first use.
+
+A checksum is a sum over pieces, of one of two kinds. A *dense* one counts every piece. A *sparse*
+one has the bit ``SPARSE`` set, and leaves out pieces of zeros: holes cost no time, and need not be
+in the same places after a restart. Release 0.2 knows only dense checksums.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from typing import Protocol
 
 import msgspec
@@ -23,7 +28,7 @@ from ...fs import codec
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import CONTAINER_PIECE_BYTES
+from ...fs.limits import CONTAINER_PIECE_BYTES, MIB
 from ...fs.ports.disk import File
 from ..cache.intervals import FOREVER, IntervalSet, Range
 from ..servers.future import settled
@@ -31,6 +36,10 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileShown
 
 CHECKSUM_END = 1 << 64
+SPARSE = CHECKSUM_END
+FILLED_MAX_BYTES = MIB
+"""Holes of up to so many bytes in all are not worth a sparse checksum."""
+_ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 
 class Room(Protocol):
@@ -137,8 +146,33 @@ class Container:
         self._change(now_ns)
 
     def fill(self) -> None:
-        """Holes are zeros like others from now on."""
-        self._room.takes(self.data.add(0, self.size))
+        """Small holes are zeros like others from now on."""
+        if self.size - self.data.bytes <= FILLED_MAX_BYTES:
+            self._room.takes(self.data.add(0, self.size))
+
+    def is_named_by(self, checksum: int) -> bool:
+        """Whether the container can be found after a restart by a name with this checksum: a dense
+        one says that there are no holes."""
+        return self.is_whole or checksum >= SPARSE
+
+    def find_data(self, *, is_changed: bool = False) -> None:
+        """Set ``data`` of a container that an earlier mount has left. The room is not told."""
+        data = IntervalSet([(0, self.size)])
+        if self.size > FILLED_MAX_BYTES and (is_changed or self.checksum >= SPARSE):
+            # If the disk does not tell, all is data: reading it reports the error.
+            with suppress(TideError), closing(self.open_again()) as file:
+                found = IntervalSet(file.data_ranges())
+                found.remove(self.size, FOREVER)
+                if self.size - found.bytes > FILLED_MAX_BYTES:
+                    data = found
+        self.data = data
+
+    def take_file(self) -> None:
+        """The file was changed in place by an earlier mount: take its size and its data."""
+        before = self.data.bytes
+        self.size = self.file_bytes()
+        self.find_data(is_changed=True)
+        self._room.takes(self.data.bytes - before)
 
     def seek(self, offset: int, for_data: bool) -> int:
         """The offset of the next data, or of the next hole; NO_SUCH_POSITION."""
@@ -196,6 +230,10 @@ class Container:
             self.file = self._room.open(self.path)
         return self.file
 
+    def open_again(self) -> File:
+        """Another descriptor, which the caller closes."""
+        return self._room.open(self.path)
+
     def descriptor(self) -> int:
         """The file descriptor."""
         return self._opened().fileno()
@@ -235,6 +273,19 @@ def pieces(ranges: list[Range]) -> list[Range]:
     ]
 
 
+def aligned(ranges: Iterable[Range], size: int) -> IntervalSet:
+    """The ranges, extended to whole pieces of a file of this size."""
+    unit = CONTAINER_PIECE_BYTES
+    return IntervalSet(
+        (start - start % unit, min(size, end + -end % unit)) for start, end in ranges
+    )
+
+
+def is_zeros(piece: Buffer) -> bool:
+    """Whether a piece has only zeros."""
+    return _ZEROS.startswith(piece)
+
+
 def checksum_of(offset: int, piece: list[Buffer]) -> int:
     """The part of a piece in the checksum of its container. Pieces can be added in any order."""
     return codec.checksum_of(piece, offset // CONTAINER_PIECE_BYTES)
@@ -247,14 +298,27 @@ def checksum_of_all(content: Buffer) -> int:
     return sum(sums) % CHECKSUM_END
 
 
-async def checksum_read(container: Container) -> int:
-    """Compute the checksum from the disk; DEVICE_ERROR if the file has the wrong size."""
-    total = container.file_bytes() - container.size
-    if total:
-        raise TideError(Code.DEVICE_ERROR, f"{container.path} is {total} bytes too long")
-    for start in range(0, container.size, CONTAINER_PIECE_BYTES):  # there may be millions
-        end = min(start + CONTAINER_PIECE_BYTES, container.size)
-        total += checksum_of(start, [await exactly(container, start, end)])
+async def checksum_read(container: Container, *, sparse: bool | None = None) -> int:
+    """Compute the checksum from the disk; DEVICE_ERROR if the file has the wrong size. By default
+    it is sparse if the container is large and has holes, and else of the kind that it has."""
+    excess = container.file_bytes() - container.size
+    if excess:
+        raise TideError(Code.DEVICE_ERROR, f"{container.path} is {excess} bytes too long")
+    if sparse is None:
+        has_holes = not container.is_whole or container.checksum >= SPARSE
+        sparse = has_holes and container.size > FILLED_MAX_BYTES
+    ranges = aligned(container.data, container.size) if sparse else [(0, container.size)]
+    return await sum_of(container, ranges, sparse=sparse) | (SPARSE if sparse else 0)
+
+
+async def sum_of(container: Container, ranges: Iterable[Range], *, sparse: bool) -> int:
+    """The part in the checksum of ranges that begin with a piece."""
+    total = 0
+    for first, last in ranges:
+        for start in range(first, last, CONTAINER_PIECE_BYTES):  # there may be millions
+            piece = await exactly(container, start, min(start + CONTAINER_PIECE_BYTES, last))
+            if not (sparse and is_zeros(piece)):
+                total += checksum_of(start, [piece])
     return total % CHECKSUM_END
 
 

@@ -9,14 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...wholefile.container import (
-    CHECKSUM_END,
-    Container,
-    checksum_of,
-    checksum_read,
-    exactly,
-    pieces,
-)
+from ....fs.limits import CONTAINER_PIECE_BYTES
+from ...wholefile.container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
 from ...wholefile.store import is_named_whole
 
 
@@ -66,12 +60,8 @@ class Tails:
         tail = self.of(container)
         if tail is None or tail.checksum is None:
             return await checksum_read(container)
-        first = pieces([(0, tail.start)])[-1:]
-        total = tail.checksum
-        begin = tail.start
-        for start, end in first:
-            total -= checksum_of(start, [await exactly(container, start, end)])
-            begin = start
-        for start, end in pieces([(begin, container.size)]):
-            total += checksum_of(start, [await exactly(container, start, end)])
-        return total % CHECKSUM_END
+        kind = tail.checksum & SPARSE
+        begin = tail.start - tail.start % CONTAINER_PIECE_BYTES
+        before = await sum_of(container, [(begin, tail.start)], sparse=bool(kind))
+        after = await sum_of(container, [(begin, container.size)], sparse=bool(kind))
+        return (tail.checksum - before + after) % CHECKSUM_END | kind

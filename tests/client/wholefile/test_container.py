@@ -88,7 +88,7 @@ async def test_a_file_that_is_closed_while_it_is_synced_stays_open_here(disk, mo
 async def test_others_work_while_the_checksum_of_a_large_file_is_computed(disk):
     containers = await opened(disk)
     container = containers.make(7, 1)
-    container.truncate(8 * CONTAINER_PIECE_BYTES, NOW)
+    container.write(0, bytes(8 * CONTAINER_PIECE_BYTES), NOW)
     turns = 0
 
     async def work():
