@@ -1,0 +1,113 @@
+"""Guesses the *basis* of a delta transfer: the file from which a new version was probably made.
+
+A program that saves by renaming closes the new file before the rename tells which file it replaces,
+and other mounts see only that a name has another inode. So candidates are chosen by size and
+directory, and tested with probes (`probes.py`).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import islice
+from typing import Protocol
+
+from ....fs import fingerprints
+from ....fs.attributes import Kind
+from ....fs.errors import TideError
+from ....fs.limits import KEPT_FILE_MAX_BYTES
+from ...vfs.metadata import Metadata
+from ..container import Container
+from ..store import Containers, is_only_here
+from .by_size import is_large, is_similar
+from .local import LocalFile
+
+CACHED_MAX = 4
+SIBLINGS_MAX = 2
+NAMES_MAX = 2_000
+"""So many names of a directory are searched for siblings."""
+
+
+class Bases(Protocol):
+    """The candidates for the transfers of one client, the most likely first."""
+
+    async def on_servers(self, container: Container) -> list[int]:
+        """For an upload: inodes, by the numbers that the client's requests use."""
+        ...
+
+    def cached(self, inode: int, size: int) -> list[Container]:
+        """For the fetch of a file of this size."""
+        ...
+
+
+def lookalike(container: Container, candidates: list[Container]) -> Container | None:
+    """The first cached file that the servers have, too, and that resembles the container."""
+    others = [
+        one
+        for one in candidates
+        if one.inode != container.inode and not one.changed and not is_only_here(one)
+    ]
+    if not others:
+        return None
+    with suppress(TideError), LocalFile(container) as ours:
+        sample = ours.sample_nowait()
+        for other in others[:CACHED_MAX]:
+            with LocalFile(other) as theirs:
+                if theirs.resembles_nowait(sample):
+                    return other
+    return None
+
+
+class MountBases:
+    """Implements ``Bases`` with the caches of a mount."""
+
+    def __init__(self, metadata: Metadata, containers: Containers) -> None:
+        self._attributes = metadata.attributes
+        self._names = metadata.names
+        self._containers = containers
+
+    def cached(self, inode: int, size: int) -> list[Container]:
+        previous = self._containers.newest(inode)
+        found = [previous] if previous is not None and is_large(previous.data.bytes) else []
+        found += [one for one in self._near(inode, size) if one is not previous]
+        return found[:CACHED_MAX]
+
+    async def on_servers(self, container: Container) -> list[int]:
+        known = self._attributes.peek(container.inode)
+        is_new = known is not None and not known.attributes.size
+        found = [] if is_new else [container.inode]
+        similar = self._lookalike(container)
+        if similar is not None:
+            found.append(similar.inode)
+        if is_new and container.size > KEPT_FILE_MAX_BYTES:  # each costs two round trips
+            found += self._siblings(container)
+        return list(dict.fromkeys(found))
+
+    def has_lookalike(self, container: Container) -> bool:
+        """Whether a delta upload is likely to save bytes; without a request."""
+        is_possible = fingerprints.IS_AVAILABLE and is_large(container.data.bytes)
+        return is_possible and self._lookalike(container) is not None
+
+    def _lookalike(self, container: Container) -> Container | None:
+        return lookalike(container, self._near(container.inode, container.size))
+
+    def _parent(self, inode: int) -> int:
+        known = self._attributes.peek(inode)
+        return 0 if known is None else known.parent
+
+    def _near(self, inode: int, size: int) -> list[Container]:
+        """Containers of similar size; last those that are known to be in another directory."""
+        likely = (0, self._parent(inode))
+        near = self._containers.by_size.near(size)
+        return sorted(near, key=lambda one: self._parent(one.inode) not in likely)
+
+    def _siblings(self, container: Container) -> list[int]:
+        """Files of similar size in the same directory that are not cached."""
+        found = []
+        for inode in islice(self._names.inodes(self._parent(container.inode)), NAMES_MAX):
+            known = self._attributes.peek(inode)
+            if known is None or known.attributes.kind is not Kind.FILE:
+                continue
+            size = known.attributes.size
+            if is_similar(container.size, size) and self._containers.newest(inode) is None:
+                found.append((abs(size - container.size), inode))
+        return [inode for _, inode in sorted(found)[:SIBLINGS_MAX]]

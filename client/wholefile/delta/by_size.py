@@ -1,0 +1,71 @@
+"""Large containers by their size: an edit seldom changes the size of a large file by much."""
+
+from heapq import nsmallest
+from itertools import count
+
+from sortedcontainers import SortedDict
+
+from ....fs.limits import DELTA_MAX_BYTES, DELTA_MIN_BYTES
+from ..container import Container
+
+NEIGHBOURS = 32
+"""So many containers on each side of a size are considered."""
+RETIRED_PART = 4
+"""Containers of removed files take at most this part of the cache."""
+
+
+def is_large(data_bytes: int) -> bool:
+    """Whether a file with so much data takes part in delta transfers."""
+    return DELTA_MIN_BYTES <= data_bytes <= DELTA_MAX_BYTES
+
+
+def is_similar(size: int, other: int) -> bool:
+    """Whether a file of one size is worth trying as the basis for another file."""
+    return size <= 2 * other and other <= 2 * size
+
+
+class BySize:
+    """The complete large containers of a mount, also those of files that were removed elsewhere."""
+
+    def __init__(self) -> None:
+        self._sorted = SortedDict()
+        self._keys: dict[Container, tuple[int, int]] = {}
+        self._numbers = count()
+        self._retired: dict[Container, None] = {}
+        """Those of removed files, the oldest first."""
+
+    def add(self, container: Container) -> None:
+        """The container is complete, at its present size."""
+        self.discard(container)
+        if is_large(container.data.bytes):
+            key = self._keys[container] = container.size, -next(self._numbers)
+            self._sorted[key] = container
+
+    def discard(self, container: Container) -> None:
+        """The container is gone."""
+        self._retired.pop(container, None)
+        key = self._keys.pop(container, None)
+        if key is not None:
+            del self._sorted[key]
+
+    def retire(self, container: Container, cache_bytes: int) -> list[Container]:
+        """The file of a container was removed. Returns the containers of removed files that are not
+        worth keeping, which may include this one."""
+        if container not in self._keys or container.data.bytes > cache_bytes // RETIRED_PART:
+            return [container]
+        self._retired[container] = None
+        excess = sum(one.data.bytes for one in self._retired) - cache_bytes // RETIRED_PART
+        needless = []
+        for oldest in self._retired:
+            if excess <= 0:
+                break
+            needless.append(oldest)
+            excess -= oldest.data.bytes
+        return needless
+
+    def near(self, size: int) -> list[Container]:
+        """Containers of similar size: the nearest first, and of equal ones the newest."""
+        at = self._sorted.bisect_left((size,))
+        keys = self._sorted.islice(max(0, at - NEIGHBOURS), at + NEIGHBOURS)
+        nearest = nsmallest(NEIGHBOURS, keys, key=lambda key: (abs(key[0] - size), key[1]))
+        return [self._sorted[key] for key in nearest if is_similar(size, key[0])]

@@ -1,0 +1,51 @@
+"""Finds the segments of a wanted file that a basis has, too."""
+
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import trio
+
+from ....fs.fingerprints import ZEROS, Segment
+from ...cache.intervals import IntervalSet
+from .remote import together
+
+SEGMENTS_PER_TURN = 4096
+"""Other tasks run after so many segments."""
+
+
+class Segmented(Protocol):
+    """A local or a remote file."""
+
+    async def segments(self, seed: int) -> list[Segment]: ...
+
+
+class Comparison(NamedTuple):
+    """``found``: each segment of the wanted file that the basis has, with its offset there.
+    ``zeros``: the segments of zeros, which need no basis."""
+
+    found: list[tuple[Segment, int]]
+    zeros: IntervalSet
+
+
+async def compare(wanted: Segmented, basis: Segmented, seed: int) -> Comparison:
+    """Fingerprint both files at the same time, and match their segments."""
+    segments: dict[Segmented, list[Segment]] = {}
+
+    async def cut(file: Segmented) -> None:
+        segments[file] = await file.segments(seed)
+
+    await together([partial(cut, wanted), partial(cut, basis)])
+    sources: dict[bytes, int] = {}
+    for number, segment in enumerate(segments.pop(basis)):
+        if not number % SEGMENTS_PER_TURN:
+            await trio.lowlevel.checkpoint()
+        sources.setdefault(segment.fingerprint, segment.start)
+    result = Comparison([], IntervalSet())
+    for number, segment in enumerate(segments[wanted]):
+        if not number % SEGMENTS_PER_TURN:
+            await trio.lowlevel.checkpoint()
+        if segment.fingerprint == ZEROS:
+            result.zeros.add(segment.start, segment.end)
+        elif segment.fingerprint in sources:
+            result.found.append((segment, sources[segment.fingerprint]))
+    return result

@@ -1,0 +1,106 @@
+"""Delta fetch: a new container gets from cached files what they have, and leaves out the holes."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from ....fs import fingerprints
+from ....fs.errors import Code, TideError
+from ....fs.fingerprints import SEED_END, fingerprint
+from ....fs.limits import SPARSE_MIN_BYTES
+from ...cache.intervals import IntervalSet, Range
+from ...file_io.backend import Backend
+from ...file_io.file import File
+from ..container import Container, aligned
+from .bases import Bases
+from .by_size import is_large
+from .local import LocalFile
+from .matching import compare
+from .probes import Sample
+from .remote import RemoteFile, find_remote
+
+log = logging.getLogger(__name__)
+
+SEGMENTS_PER_TURN = 32
+"""Other tasks run after so many segments were copied."""
+
+
+async def without_holes(backend: Backend, file: File, ranges: list[Range]) -> list[Range]:
+    """The ranges of a large file, without the pieces that are holes within chunks. Chunkservers of
+    release 0.2 do not tell: then all ranges."""
+    if sum(end - start for start, end in ranges) < SPARSE_MIN_BYTES:
+        return ranges
+    try:
+        remote = await _find(backend, file)
+        stored = aligned(await remote.stored(), remote.size)
+    except TideError as error:
+        log.debug("the holes of inode %d are not known: %s", file.inode, error)
+        return ranges
+    return [part for start, end in ranges for part in stored.within(start, end)]
+
+
+async def _find(backend: Backend, file: File) -> RemoteFile:
+    version = file.version
+    remote = await find_remote(backend, file.inode)
+    if remote.version != version or not remote.chunks:
+        raise TideError(Code.LAYOUT_CHANGED, f"inode {file.inode} has no chunks at this version")
+    return remote
+
+
+class DeltaReceiver:
+    """For all fetches of one client."""
+
+    def __init__(self, backend: Backend, bases: Bases) -> None:
+        self._backend = backend
+        self._bases = bases
+
+    async def fill(self, file: File, container: Container, ranges: list[Range]) -> list[Range]:
+        """Put into the container what a cached file has of these ranges. Returns the ranges that
+        remain to be fetched: after a failure, all that were not filled. The caller must check that
+        the file did not change meanwhile."""
+        remaining = IntervalSet(ranges)
+        if not (fingerprints.IS_AVAILABLE and is_large(remaining.bytes)):
+            return ranges
+        candidates = self._bases.cached(file.inode, file.server_size)
+        if not candidates:
+            return ranges
+        try:
+            remote = await _find(self._backend, file)
+            stored = [part for one in remote.chunk_ranges for part in remaining.within(*one)]
+            basis = await _choose(file, await remote.sample(stored), candidates)
+            if basis is not None and basis.data:  # else it was evicted meanwhile
+                with LocalFile(basis) as local:
+                    await self._copy(remote, local, container, remaining)
+        except TideError as error:
+            log.info("inode %d is fetched without a basis: %s", file.inode, error)
+        return list(remaining)
+
+    async def _copy(
+        self, remote: RemoteFile, basis: LocalFile, container: Container, remaining: IntervalSet
+    ) -> None:
+        seed = self._backend.clock.wall_ns() % SEED_END
+        found, zeros = await compare(remote, basis, seed)
+        for start, end in zeros:
+            remaining.remove(start, end)
+        saved = self._backend.meta.counters.delta_saved_bytes
+        for number, ((start, end, expected), source) in enumerate(found):
+            if not number % SEGMENTS_PER_TURN:
+                await trio.lowlevel.checkpoint()
+            data = await basis.read(source, end - start)
+            if fingerprint(data, seed) == expected:  # an application may be writing to the basis
+                container.put(start, [data])
+                saved["fetch"] += remaining.remove(start, end)
+
+
+async def _choose(file: File, sample: Sample, candidates: list[Container]) -> Container | None:
+    """The first candidate that resembles the sample. If the probes tell nothing, the previous
+    version of the file."""
+    for candidate in candidates:
+        if not candidate.data:  # evicted meanwhile
+            continue
+        with LocalFile(candidate) as local:
+            if await local.resembles(sample) if sample else candidate.inode == file.inode:
+                return candidate
+    return None

@@ -1,0 +1,137 @@
+"""One version of a file on the chunkservers, as a delta transfer looks at it.
+
+Nothing here is retried or cached: after a failure the whole file is transferred instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+
+import trio
+
+from ....fs.errors import Code, TideError
+from ....fs.fingerprints import Segment, unpack_segments
+from ....fs.limits import (
+    CHUNK_BYTES,
+    CONTAINER_PIECES_IN_FLIGHT,
+    FINGERPRINTED_MAX_BYTES,
+    LAYOUT_CHUNKS_MAX,
+)
+from ....fs.messages.meta import GetExtents
+from ....fs.messages.places import ChunkPlace
+from ...cache.intervals import IntervalSet, Range
+from ...file_io.backend import Backend, fetch_layout
+from .probes import PROBE_BYTES, PROBES_MAX, Sample, positions
+
+Job = Callable[[], Awaitable[None]]
+
+
+async def together(jobs: Iterable[Job], at_once: int = CONTAINER_PIECES_IN_FLIGHT) -> None:
+    """Run jobs concurrently. The first TideError cancels the others, and is raised."""
+    left = iter(jobs)
+    failures: list[TideError] = []
+
+    async def work() -> None:
+        try:
+            for job in left:
+                await job()
+        except TideError as error:
+            failures.append(error)
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(at_once):
+            nursery.start_soon(work)
+    if failures:
+        raise failures[0]
+
+
+class RemoteFile:
+    """Made by ``find_remote``. ``chunks``: by index; none if the bytes are in the inode."""
+
+    def __init__(self, backend: Backend, size: int, version: int, chunks: list[ChunkPlace]) -> None:
+        self._servers = backend.chunks
+        self.size = size
+        self.version = version
+        self.chunks = {place.index: place for place in chunks if place.index * CHUNK_BYTES < size}
+
+    def _range(self, index: int) -> Range:
+        return index * CHUNK_BYTES, min(self.size, (index + 1) * CHUNK_BYTES)
+
+    @property
+    def chunk_ranges(self) -> list[Range]:
+        """The range of each chunk in the file."""
+        return [self._range(index) for index in sorted(self.chunks)]
+
+    async def stored(self) -> IntervalSet:
+        """The ranges that are not holes, by blocks."""
+        found = IntervalSet()
+
+        async def ask(place: ChunkPlace) -> None:
+            first, last = self._range(place.index)
+            for start, end in await self._servers.stored_ranges(place):
+                found.add(first + max(0, start), min(last, first + end))
+
+        await together(partial(ask, place) for place in self.chunks.values())
+        return found
+
+    async def sample(self, ranges: list[Range]) -> Sample:
+        """Probes from these ranges, which are within chunks of the file."""
+        sample = Sample(self.size)
+
+        async def read(offset: int) -> None:
+            index, within = divmod(offset, CHUNK_BYTES)
+            length = min(PROBE_BYTES, CHUNK_BYTES - within)
+            found = await self._servers.read(self.chunks[index], within, length)
+            sample.add(offset, b"".join(found))
+
+        await together((partial(read, offset) for offset in positions(ranges)), PROBES_MAX)
+        return sample
+
+    async def segments(self, seed: int) -> list[Segment]:
+        """The segments of all chunks, in order. None of them crosses the end of a chunk."""
+        found: dict[int, list[Segment]] = {}
+
+        async def ask(place: ChunkPlace) -> None:
+            found[place.index] = await self._segments_of(place, seed)
+
+        await together(partial(ask, place) for place in self.chunks.values())
+        return [segment for index in sorted(found) for segment in found[index]]
+
+    async def _segments_of(self, place: ChunkPlace, seed: int) -> list[Segment]:
+        first, last = self._range(place.index)
+        found: list[Segment] = []
+        start = first
+        while True:
+            end = min(last, start + FINGERPRINTED_MAX_BYTES)
+            packed = await self._servers.fingerprints(place, start - first, end - start, seed)
+            more = unpack_segments(packed, start)
+            if more and more[-1].end > end:
+                raise TideError(Code.MALFORMED, f"too many segments of chunk {place.handle:x}")
+            found += more
+            if end == last or not more or more[-1].end < end:
+                return found
+            start = found.pop().start  # the end of the request has cut it, not its content
+
+
+async def find_remote(backend: Backend, inode: int) -> RemoteFile:
+    """The current version of a file; LAYOUT_CHANGED if it changes meanwhile."""
+    layout = await fetch_layout(backend, inode, 0, LAYOUT_CHUNKS_MAX)
+    size, version = layout.attributes.size, layout.attributes.data_version
+    chunks = list(layout.chunks)
+    at = LAYOUT_CHUNKS_MAX * CHUNK_BYTES
+    while at < size:
+        extents = await backend.meta.call(GetExtents(inode, at))
+        versions = {extents.attributes.data_version}
+        for start, end in [] if extents.inline else extents.ranges:
+            stop = -(-end // CHUNK_BYTES)
+            for first in range(start // CHUNK_BYTES, stop, LAYOUT_CHUNKS_MAX):
+                count = min(LAYOUT_CHUNKS_MAX, stop - first)
+                layout = await fetch_layout(backend, inode, first, count)
+                versions.add(layout.attributes.data_version)
+                chunks += layout.chunks
+        if versions != {version}:
+            raise TideError(Code.LAYOUT_CHANGED, f"inode {inode} is being changed")
+        at = max(extents.until, at + 1)
+    return RemoteFile(backend, size, version, chunks)
