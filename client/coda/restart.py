@@ -258,7 +258,7 @@ class Leftovers:
     async def _take_over(self, container: Container) -> None:
         """A file was being written, in place, when the process was killed or the machine stopped.
         As on a local disk, it has what was written."""
-        container.resize(container.file_bytes())
+        container.take_file()
         checksum = await checksum_read(container)
         inode, version, size = container.inode, container.version, container.size
         if not self._is_as_before(Ancestor(inode, version, size, checksum)):

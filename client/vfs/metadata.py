@@ -97,8 +97,9 @@ class LocalCopies(Protocol):
         """Never publish what was written to the file."""
         ...
 
-    def forget(self, inode: int) -> None:
-        """The file was removed: delete the copies that nobody has open."""
+    def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
+        """The file was removed: delete the copies that nobody has open. ``keeps_basis``: except
+        one that may shorten the fetch of a file that has replaced it."""
         ...
 
 
@@ -402,7 +403,7 @@ class Metadata:
         """A request about ``inode`` failed: update the caches with what the error says."""
         if error.code is Code.STALE_HANDLE:
             self.attributes.lose(inode)
-            self._gone(inode)
+            self._gone(inode, keeps_basis=True)
         elif self.attributes.is_promised(inode):
             return  # the cache was right, so the error says nothing new
         elif error.code in (Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY):
@@ -427,11 +428,11 @@ class Metadata:
         if attributes.links == 0:
             self._gone(attributes.inode)
 
-    def _gone(self, inode: int) -> None:
+    def _gone(self, inode: int, *, keeps_basis: bool = False) -> None:
         self.forget_names(inode)
         self._files.forget(inode)
         if self._copies is not None:
-            self._copies.forget(inode)
+            self._copies.forget(inode, keeps_basis=keeps_basis)
 
     def closed(self, file: File) -> None:
         """A file was closed. Forget it if nobody can open it again."""
@@ -439,7 +440,7 @@ class Metadata:
         if self.is_unlinked(inode):
             self._files.forget(inode)
             if self._copies is not None and self._files.peek(inode) is None:
-                self._copies.forget(inode)
+                self._copies.forget(inode, keeps_basis=True)
 
     def is_unlinked(self, inode: int) -> bool:
         """Whether the inode is known to have no name any more."""

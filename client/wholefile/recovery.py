@@ -165,6 +165,7 @@ class Recovery:
         try:
             if there.size != container.size:
                 return False
-            return await checksum_read(there) == await checksum_read(container)
+            theirs = await checksum_read(there, sparse=True)
+            return theirs == await checksum_read(container, sparse=True)
         finally:
             self._containers.leave(there)

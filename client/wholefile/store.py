@@ -28,6 +28,7 @@ from ...fs.ports.replace_file import replace_file
 from ..coda.contents.ancestors import Ancestor, Ancestors
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container, checksum_of, checksum_read
+from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
 
 log = logging.getLogger(__name__)
@@ -83,6 +84,7 @@ class Containers:
         self._of: dict[int, list[Container]] = {}
         """By inode; the newest is the last."""
         self._idle = Idle(hoard)
+        self.by_size = BySize()
         self._changed: dict[Container, None] = {}
         self._number = 0
         self._unsent: dict[Container, None] = {}
@@ -364,7 +366,8 @@ class Containers:
         if is_only_here(container):
             self._unsynced[container] = None
         container.changed = container.kept = False
-        if checksum is not None and container.is_whole:  # a name says nothing about holes
+        self.by_size.add(container)
+        if checksum is not None and container.is_named_by(checksum):
             container.checksum = checksum
             if keeps_name:
                 self._named_later[container] = None
@@ -461,6 +464,7 @@ class Containers:
         """Nobody can open it any more."""
         self._unsynced.pop(container, None)
         self._broken.discard(container)
+        self.by_size.discard(container)
         self._idle.discard(container)
         self._unsent.pop(container, None)
         self._changed.pop(container, None)
@@ -502,10 +506,15 @@ class Containers:
         container.close()
         return self.set_aside(container)
 
-    def forget(self, inode: int) -> None:
-        """The file was removed: delete the containers that nobody has open."""
+    def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
+        """The file was removed: delete the containers that nobody has open. ``keeps_basis``:
+        another client may have replaced it, so a large one stays for the fetch of its successor."""
         for container in list(self._of.get(inode, ())):
-            if not container.openings and not container.changed:
+            if keeps_basis and container in self._idle and not is_only_here(container):
+                for needless in self.by_size.retire(container, self.capacity_bytes):
+                    if needless in self._idle:
+                        self.drop(needless, later=self.is_cut_off())
+            elif not container.openings and not container.changed:
                 self.drop(container, later=self.is_cut_off())
 
     async def verify(self, container: Container) -> bool:
@@ -664,6 +673,7 @@ class Containers:
             else:
                 self._of.setdefault(container.inode, []).append(container)
                 self._idle.add(container)
+                self.by_size.add(container)
         for found in self._of.values():
             found.sort(key=lambda one: one.version)
         for container in list(self._idle):
@@ -690,7 +700,7 @@ class Containers:
             self._remove(path)
             return None
         self._number = max(self._number, parts[-1])
-        container.data.add(0, container.size)
+        container.find_data(is_changed=container.changed)
         return container
 
 
@@ -705,6 +715,7 @@ def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
             inode, version, size, checksum, _ = parts
             container = Container(room, inode, version, size, path)
             container.checksum = checksum
+            container.find_data()
             found[inode, version] = container
     return found
 
