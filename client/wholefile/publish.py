@@ -20,6 +20,7 @@ from ..coda.disconnected.records import Origin
 from ..file_io.file import File
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, exactly, pieces
+from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
 from .transfer import Transfers, UnclearError
 
@@ -37,6 +38,7 @@ class Publisher:
     def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
         self._containers = containers
         self._transfers = transfers
+        self._delta_bases = MountBases(core.metadata, containers)
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
         self._reintegrator = core.reintegrator
@@ -70,7 +72,8 @@ class Publisher:
         if not self._has_all(file, container) or not self.bases.may_write_back(container):
             return False
         content = container.content()
-        if content is None:
+        # Write-back would send all bytes of a file that a delta upload can shorten.
+        if content is None or self._delta_bases.has_lookalike(container):
             return False
         if container.size > INLINE_MAX_BYTES:
             is_new = not file.size and not file.has_deferred

@@ -20,13 +20,17 @@ from ...fs.limits import (
     CONTAINER_PIECE_BYTES,
     CONTAINER_PIECES_IN_FLIGHT,
     INLINE_MAX_BYTES,
+    SPARSE_MIN_BYTES,
 )
 from ...fs.messages.meta import CreateUnnamed, GetAttributes, Node, Publish
-from ..cache.intervals import Range
+from ..cache.intervals import IntervalSet, Range
 from ..file_io.backend import chunk_runs
 from ..file_io.file import File
 from ..vfs.core import Core
-from .container import CHECKSUM_END, Container, checksum_of, exactly, pieces
+from .container import CHECKSUM_END, Container, checksum_of, checksum_read, exactly, pieces
+from .delta.bases import Bases
+from .delta.receive import DeltaReceiver, without_holes
+from .delta.send import DeltaSender
 
 SOURCE_MODE = 0o600
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
@@ -42,7 +46,9 @@ class UnclearError(TideError):
 class Transfers:
     """Transfers all files of a mount."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, bases: Bases) -> None:
+        self._sender = DeltaSender(core, bases)
+        self._receiver = DeltaReceiver(core.backend, bases)
         self._backend = core.backend
         self._attributes = core.metadata.attributes
         self._files = core.files
@@ -56,7 +62,11 @@ class Transfers:
         """Fetch a file into a container; the checksum. The caller must check that the file did not
         change meanwhile."""
         size = file.server_size
-        todo = pieces(await self._stored(file, size) if size > CHUNK_BYTES else [(0, size)])
+        whole = [(0, size)]
+        is_large = size > min(CHUNK_BYTES, SPARSE_MIN_BYTES)
+        stored = await self.stored(file, size) if is_large else whole
+        remaining = await self._receiver.fill(file, container, stored)
+        todo = pieces(remaining)
         sums: list[int] = []
         failures: list[TideError] = []
 
@@ -77,18 +87,22 @@ class Transfers:
         if failures:
             raise failures[0]
         container.resize(size)
-        return sum(sums) % CHECKSUM_END
+        if remaining == whole:
+            return sum(sums) % CHECKSUM_END
+        container.fill()
+        return await checksum_read(container)
 
-    async def _stored(self, file: File, size: int) -> list[Range]:
+    async def stored(self, file: File, size: int) -> list[Range]:
         """The ranges of a large file that are not holes."""
         if file.inline is None:
             await self._reader.fetch(file, 0, 1)  # learns whether it is in the inode
         if file.inline:
-            return [(0, INLINE_MAX_BYTES)]
-        return [
+            return [(0, min(size, INLINE_MAX_BYTES))]
+        chunks = [
             (first * CHUNK_BYTES, min(size, (first + count) * CHUNK_BYTES))
             for first, count in await chunk_runs(self._backend, file)
         ]
+        return await without_holes(self._backend, file, list(IntervalSet(chunks)))
 
     # --- there
 
@@ -180,17 +194,21 @@ class Transfers:
 
     async def _write(self, container: Container, source: File) -> int:
         """Write all bytes, but leave holes for pieces of zeros; the checksum."""
+        todo, is_whole = pieces(list(container.data)), container.is_whole
+        remaining = IntervalSet(await self._sender.fill(container, source))
         total = 0
-        for start, end in pieces(list(container.data)):
+        for start, end in todo:
             piece = await exactly(container, start, end)
             total += checksum_of(start, [piece])
             if piece == _ZEROS[: end - start]:
                 continue
-            if not self._writer.has_room(end - start):
-                await self._writer.wait_room(end - start)
-            source.write(start, piece, self._backend.clock.wall_ns())
-            self._writer.written(source, start)
-        return total % CHECKSUM_END
+            for begin, stop in remaining.within(start, end):
+                if not self._writer.has_room(stop - begin):
+                    await self._writer.wait_room(stop - begin)
+                part = memoryview(piece)[begin - start : stop - start]
+                source.write(begin, part, self._backend.clock.wall_ns())
+                self._writer.written(source, begin)
+        return total % CHECKSUM_END if is_whole else await checksum_read(container)
 
     async def drop(self, source: File) -> None:
         """Drop the file without a name: it is empty now, or not needed."""

@@ -41,6 +41,7 @@ from ..vfs.interface import Known, NewAttributes, Opened
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, exactly, pieces
+from .delta.bases import MountBases
 from .fetch import Fetcher
 from .publish import Publisher
 from .recovery import Recovery
@@ -58,7 +59,7 @@ class WholeFiles:
         self._containers = containers
         self._pages = PagedFiles(core)
         """For files that are opened to append."""
-        transfers = Transfers(core)
+        transfers = Transfers(core, MountBases(core.metadata, containers))
         self._fetcher = Fetcher(core, containers, transfers)
         self.publisher = Publisher(core, containers, transfers)
         self._tails = self.publisher.tails

@@ -71,6 +71,7 @@ from ..disconnected.logged import (
 )
 from ..disconnected.records import Base, LoggedChange, Sending, SentGroup
 from .attributes import at_version, may_still_write, with_old_bytes
+from .bases import LoggedBases
 from .claims import Claims
 from .group_outcome import note_applied
 from .questions import MISSED, Questions, each
@@ -140,7 +141,7 @@ class Batches:
         self._journal = local.journal
         self._numbers = numbers
         self._settle = settle
-        self._transfers = Transfers(core)
+        self._transfers = Transfers(core, LoggedBases(local, numbers, containers))
         self._there = Questions(core.meta)
         self._seen: dict[int, Attributes] = {}
         """Each inode when it was compared."""

@@ -37,6 +37,7 @@ from ..disconnected.local import Local
 from ..disconnected.logged import Place, request_of
 from ..disconnected.records import LOCAL_VERSIONS, SentGroup
 from .attributes import may_still_write
+from .bases import LoggedBases
 from .batch import Batches
 from .claims import Claims
 from .files import copy_xattrs
@@ -82,8 +83,9 @@ class GroupSender:
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._remote = Remote(core.meta, numbers)
-        self._uploads = Uploads(core, containers, local.log)
-        self._transfers = Transfers(core)
+        bases = LoggedBases(local, numbers, containers)
+        self._uploads = Uploads(core, containers, local.log, bases)
+        self._transfers = Transfers(core, bases)
 
     # --- comparing
 

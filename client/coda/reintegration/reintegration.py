@@ -44,6 +44,7 @@ from ..disconnected.records import Base, LoggedChange
 from ..disconnected.servers import DisconnectableServers
 from ..resolution.digests import complete_records
 from .attributes import with_old_bytes
+from .bases import LoggedBases
 from .batch import Batches
 from .claims import Claims
 from .git_refs import GitReferences
@@ -181,7 +182,8 @@ class Reintegration:
         """Send all changes that are due."""
         local, numbers = self._local, self._servers.numbers
         batches = self._batches(core, claims)
-        uploads = Uploads(core, self._containers, local.log)
+        bases = LoggedBases(local, numbers, self._containers)
+        uploads = Uploads(core, self._containers, local.log, bases)
         merger = Merger(
             core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
         )

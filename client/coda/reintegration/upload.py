@@ -11,9 +11,11 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import MIB
 from ....fs.messages.meta import CreateUnnamed
+from ...cache.intervals import Range
 from ...file_io.file import File
 from ...vfs.core import Core
-from ...wholefile.container import Container, checksum_of_all, exactly, pieces
+from ...wholefile.container import Container, aligned, checksum_of_all, exactly, pieces
+from ...wholefile.delta.bases import Bases
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
 from ..disconnected.change_log import ChangeLog
@@ -44,11 +46,11 @@ class Merged(NamedTuple):
 class Uploads:
     """Sends containers of this machine's inodes, by a client of its own: ``core``."""
 
-    def __init__(self, core: Core, containers: Containers, log: ChangeLog) -> None:
+    def __init__(self, core: Core, containers: Containers, log: ChangeLog, bases: Bases) -> None:
         self._core = core
         self._containers = containers
         self._log = log
-        self._transfers = Transfers(core)
+        self._transfers = Transfers(core, bases)
         self._sent: dict[int, int] = {}
         """By inode, the data version, here, of the bytes that were sent with this change."""
 
@@ -151,10 +153,12 @@ class Uploads:
         file = self._core.files.get(there)
         try:
             async with container.still:
-                for start, end in pieces([(0, size)]):
+                for start, end in pieces(await self._either_stored(file, container)):
                     ours = await exactly(container, start, end)
                     if bytes(ours) != await self._theirs(file, there, start, end):
                         return False
+                if file.version != there.data_version:
+                    raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
                 if not container.changed:
                     self.was_sent(inode, container.version)
         except TideError as error:
@@ -162,6 +166,12 @@ class Uploads:
                 return False
             raise
         return True
+
+    async def _either_stored(self, file: File, container: Container) -> list[Range]:
+        """The ranges that are not holes in both versions."""
+        ours = list(container.data)
+        theirs = [] if container.is_whole else await self._transfers.stored(file, container.size)
+        return list(aligned(ours + theirs, container.size))
 
     async def _theirs(self, file: File, there: Attributes, start: int, end: int) -> bytes:
         """Bytes of a file on the servers; LAYOUT_CHANGED if it changes meanwhile."""
