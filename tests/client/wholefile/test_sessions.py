@@ -249,7 +249,7 @@ async def test_a_file_that_changes_all_the_time(autojump_clock, cluster, on, sma
 
 async def test_who_cannot_get_a_part_does_not_fetch_the_rest(autojump_clock, cluster, on):
     async with on("nfs", "afs") as (first, second):
-        inode = await put(first, b"file")
+        inode = await put(first, bytes(MIB))  # in a chunk: a file that is all hole needs no fetch
         await first.setattr(inode, NewAttributes(size=40 * MIB), None)
         fetched = []
 
