@@ -16,7 +16,7 @@ and only the caller knows whether that does harm.
 
 import logging
 from collections.abc import Awaitable, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import trio
 
@@ -24,7 +24,7 @@ from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
 from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
-from ...fs.messages.base import Message, Notice, Request
+from ...fs.messages.base import Done, Message, Notice, Request
 from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
 from ...fs.messages.promises import Recall
@@ -354,6 +354,10 @@ class MetaClient:
                     self.counters.asks(request)
                     return await link.peer.exchange(request, payload=payload)
                 except TideError as error:
+                    if isinstance(request, CloseSession) and error.code is Code.SESSION_EXPIRED:
+                        # The error is about the named session, not about that of the link. A
+                        # machine with limited access gets it for any session but its own.
+                        return cast("R", Done()), memoryview(b"")
                     await self._recover(link, error, backoff)
         except trio.Cancelled:
             if sent and isinstance(request, Open):  # it may be open on the server

@@ -58,6 +58,9 @@ class Authorization:
         connection. Otherwise TideError, which says what is missing."""
         if mutation is not None and mutation.session != session:
             raise TideError(Code.SESSION_EXPIRED, f"session {mutation.session}")
+        if isinstance(request, meta.CloseSession) and self._has_ended(request.session):
+            # Another machine may get this id before the request is applied. No session has id 0.
+            return meta.CloseSession(0)
         if isinstance(request, _SESSIONS):
             self._check_session(access, request.session)
         if access.read_only and _changes(request):
@@ -153,6 +156,9 @@ class Authorization:
         return True
 
     # --- whose it is -------------------------------------------------------------------------
+
+    def _has_ended(self, session: int) -> bool:
+        return self._state.tables.sessions.get(session) is None
 
     def _check_session(self, access: Access, session: int) -> None:
         if self._state.tables.sessions.machine(session) != access.number:

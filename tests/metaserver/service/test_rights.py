@@ -190,6 +190,14 @@ async def test_a_refused_guess_is_in_the_audit_log(server, caplog):
     assert "audit: elsewhere" in caplog.text
 
 
+async def test_a_limited_machine_may_close_a_session_that_has_ended(server):
+    earlier, caller = await server.reach("one user"), await server.reach("one user")
+    for _ in range(2):
+        await caller.call(meta.CloseSession(earlier.session))
+    assert await outcome(earlier, meta.KeepAlive(earlier.session)) == "no"
+    assert await outcome(caller, meta.KeepAlive(caller.session)) == "yes"
+
+
 async def test_a_change_that_ends_a_permission_can_be_repeated(server):
     """Its answer may have been lost."""
     directory, _ = await tree(server.owner, b"open")
