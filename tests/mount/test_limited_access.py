@@ -194,7 +194,10 @@ def test_offline_work_in_a_directory_is_checked_when_it_arrives(cluster, project
     conflicts = cluster.call("conflicts", "list", point, check=False).stdout
     assert "closes/deep/new" in conflicts
     assert "closes/new" in conflicts
-    assert "leaves/deep/new" in conflicts
+    assert "/leaves" in conflicts  # for this machine it was removed, so it is created again
+    again = web / "leaves" / "deep" / "new"
+    assert (again.read_text(), again.parent.stat().st_uid) == ("1\n", USER.pw_uid)
+    shutil.rmtree(web / "leaves")
     shutil.rmtree(web / "closes")
     check_work(web)
 

@@ -15,6 +15,7 @@ from ..disconnected.inode_numbers import Numbers
 from ..disconnected.records import LoggedChange, NewFile
 from ..disconnected.tree import Tree
 from .attributes import may_still_write, with_old_bytes
+from .owners import create_inode
 from .places import Made, Places
 from .remote import Remote
 from .upload import Appended, Uploads
@@ -113,7 +114,7 @@ class Files:
                 *(home, name, request.kind, request.mode, request.uid, request.gid),
                 *(request.device, True, False, request.umask),
             )
-            reply = await self._meta.call(new)
+            reply = await create_inode(self._meta, new)
         self._places.learn_directory(request.parent, reply.parent)
         if reply.attributes.mtime_ns == self._mtime_ns(inode):
             return reply.attributes

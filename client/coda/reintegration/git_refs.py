@@ -24,6 +24,7 @@ from ..disconnected.servers import DisconnectableServers
 from .git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
 from .group_sender import GroupSender
 from .groups import inode_before
+from .owners import create_inode
 from .places import Places
 from .remote import UNREACHABLE, Remote
 
@@ -201,11 +202,11 @@ class GitReferences:
             found = await self._remote.lookup(directory, part)
             if found is None:
                 found = (
-                    await meta.call(MakeDirectory(directory, part, like.mode, *owner))
+                    await create_inode(meta, MakeDirectory(directory, part, like.mode, *owner))
                 ).attributes
             directory = found.inode
         request = CreateUnnamed(directory, like.mode & 0o666, *owner, 0, linkable=True)
-        made = (await meta.call(request)).attributes
+        made = (await create_inode(meta, request)).attributes
         file = self._core.open_files.open_made(made)
         try:
             await meta.call(Publish(made.inode, 0, len(value), None, 0), [value])

@@ -42,6 +42,7 @@ from .batch import Batches
 from .claims import Claims
 from .files import copy_xattrs
 from .groups import Group, moves
+from .owners import create_inode
 from .places import Places
 from .questions import each
 from .remote import Remote
@@ -227,7 +228,7 @@ class GroupSender:
             async with self._uploads.unnamed(inode, request, known.mtime_ns) as staged:
                 yield staged
             return
-        made = (await self._core.meta.call(request)).attributes
+        made = (await create_inode(self._core.meta, request)).attributes
         file = self._core.open_files.open_made(made)
         try:
             if copy is None:

@@ -50,6 +50,7 @@ from ..disconnected.records import LoggedChange
 from .attributes import merged
 from .claims import Claims
 from .files import CHANGED_TOO, REMOVED, TAKEN, Files
+from .owners import create_inode
 from .places import Made, Places, is_directory
 from .refusals import report_refused
 from .remote import UNREACHABLE, Remote
@@ -176,7 +177,7 @@ class Merger:
         home = await self._places.home(request.parent)
 
         async def make(name: bytes) -> Attributes:
-            reply = await self._meta.call(replace(request, parent=home, name=name))
+            reply = await create_inode(self._meta, replace(request, parent=home, name=name))
             self._places.learn_directory(request.parent, reply.parent)
             attributes: Attributes = reply.attributes
             return attributes

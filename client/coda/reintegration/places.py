@@ -23,6 +23,7 @@ from ..disconnected.tree import DEPTH_MAX, Tree
 from .attributes import may_still_write, with_old_bytes
 from .conflict_names import conflict_name
 from .git_directory import git_directory_of
+from .owners import create_inode
 from .remote import Remote
 
 NOWHERE = 0
@@ -282,7 +283,7 @@ class Places:
             mode, uid, gid = (0o700, 0, 0) if known is None else (known.mode, known.uid, known.gid)
 
             async def make(free: bytes) -> Attributes:
-                reply = await self._meta.call(MakeDirectory(home, free, mode, uid, gid))
+                reply = await create_inode(self._meta, MakeDirectory(home, free, mode, uid, gid))
                 return reply.attributes
 
             made = await self.made(parent, home, name, make, is_directory)

@@ -19,6 +19,7 @@ from ...wholefile.delta.bases import Bases
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
 from ..disconnected.change_log import ChangeLog
+from .owners import create_inode
 
 MERGED_MAX_BYTES = 4 * MIB
 """Larger files are not merged."""
@@ -113,7 +114,7 @@ class Uploads:
         self, inode: int, request: CreateUnnamed, mtime_ns: int
     ) -> AsyncIterator[Attributes]:
         """A new file with these bytes that can get a name, so that nobody sees a part of it."""
-        reply = await self._core.meta.call(request)
+        reply = await create_inode(self._core.meta, request)
         file = self._core.open_files.open_made(reply.attributes)
         try:
             yield await self.publish(inode, reply.attributes, mtime_ns)

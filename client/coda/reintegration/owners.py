@@ -1,0 +1,35 @@
+"""Creates inodes on the servers with an owner that this machine may give them.
+
+A conflict copy, or a directory that is created again, keeps the owner of the original. A machine
+that is limited to one user may create only that user's inodes, and does not know who that is.
+"""
+
+import stat
+from typing import Any, TypeVar, cast
+
+from msgspec.structs import replace
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message
+from ....fs.messages.meta import Change, CreateUnnamed, MakeSymlink
+from ...servers.interface import MetaServers
+
+R = TypeVar("R", bound=Message)
+
+
+async def create_inode(meta: MetaServers, request: Change[R]) -> R:
+    """The reply to a request that creates an inode, or to the same one for the user of this machine
+    if the owner is not allowed."""
+    wanted: Any = request
+    try:
+        return await meta.call(request)
+    except TideError as error:
+        if error.code is not Code.NOT_PERMITTED:
+            raise
+    # The leader gives a file that cannot be linked to the user of the machine
+    # (`metaserver/service/authorization.py`), and deletes it when the session ends.
+    probe = CreateUnnamed(wanted.parent, 0o600, wanted.uid, wanted.gid, 0, linkable=False)
+    own = (await meta.call(probe)).attributes
+    if not isinstance(request, MakeSymlink):
+        wanted = replace(wanted, mode=wanted.mode & ~(stat.S_ISUID | stat.S_ISGID))
+    return cast("R", await meta.call(replace(wanted, uid=own.uid, gid=own.gid)))
