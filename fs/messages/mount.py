@@ -38,6 +38,11 @@ class ConnectionStatus(Message):
     """Why no server answers, in words."""
     warning: str = ""
     """What to do before the log is full."""
+    refused: int = 0
+    """How many of ``conflicts`` are changes that the servers have not received: refused, or
+    damaged on this machine."""
+    obstacle: str = ""
+    """Why changes cannot be sent although a metaserver answers."""
 
 
 @method(0x0501)
@@ -51,6 +56,24 @@ class OrderConnection(Request[ConnectionStatus]):
     ``Order`` in `client/coda/disconnected/connectivity.py`."""
 
     order: str
+
+
+@method(0x0530)
+class FlushLog(Request[ConnectionStatus]):
+    """Send changes without the delay of a weak connection, until the log is empty."""
+
+
+class OpenPaths(Message):
+    """The first paths of a list."""
+
+    paths: list[str]
+
+
+@method(0x0531)
+class ListSyncedOpen(Request[OpenPaths]):
+    """Open files below a directory with writes that are synced locally and not published."""
+
+    directory: int
 
 
 class PlannedChange(Message):

@@ -8,7 +8,8 @@
 | reintegrating | this machine, then servers | here, sent at once | when everything is sent |
 
 A person can order the second and third state (``Order``), which then stays until the order is taken
-back. In each state but the first one this machine answers requests itself (`emulator.py`).
+back, also across a remount. In each state but the first one this machine answers requests itself
+(`emulator.py`).
 
 A link in between does not flap:
 
@@ -72,6 +73,8 @@ class Connectivity:
         self.state = state
         self.since_ns = now_ns
         self.order = Order.NONE
+        self.is_flushing = False
+        """A user waits for the log to become empty, so changes do not wait for AGEING_MS."""
         self.round_trip_ms = 0.0
         """Smoothed; 0: none was measured."""
         self._heard_ns = now_ns

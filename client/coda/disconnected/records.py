@@ -25,6 +25,7 @@ that are empty in a client:
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
 | 0xe4                   | the number of the next conflict                                   |
+| 0xe8                   | the value of the ``Order`` that a user has given, as text         |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -53,6 +54,7 @@ FILE_SET = b"\xe0"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
 NEXT_CONFLICT = b"\xe4"
+ORDER = b"\xe8"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree

@@ -89,6 +89,8 @@ class Reintegration:
         self._has_warned = False
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
+        self.failure = ""
+        """Why the last attempt to send has failed; empty once a change has left the log."""
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -108,6 +110,8 @@ class Reintegration:
         """Send changes whenever that is possible, for ever."""
         while True:
             self._warn()
+            if not self._local.log:
+                self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     await self._servers.changed.wait()
@@ -151,6 +155,7 @@ class Reintegration:
     def _say_why(self, error: BaseException) -> None:
         """Changes could not be sent. They stay in the log."""
         text, count = "%d changes cannot be sent yet: %s", len(self._local.log)
+        self.failure = str(error) if isinstance(error, TideError) else f"internal error: {error!r}"
         if isinstance(error, TideError):
             log.warning(text, count, error)
         else:
@@ -173,7 +178,7 @@ class Reintegration:
 
     def _is_due(self, change: LoggedChange) -> bool:
         """Whether a change is old enough. A clock that was set back makes it so."""
-        if self._servers.state is not State.WEAK:
+        if self._servers.state is not State.WEAK or self._servers.connectivity.is_flushing:
             return True
         age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
@@ -205,11 +210,13 @@ class Reintegration:
             sent = await batches.send(self._is_due)
             self._sent += sent
             if sent or not local.log:
+                self.failure = ""
                 continue
             if await self._was_applied(core) or await rules.send_first():
                 self._sent += max(0, waiting - len(local.log))
             else:
                 await self._send_first(core, merger)
+            self.failure = ""
         await complete_records(core.meta, local, numbers)
         # The servers forget the outcome of a batch with the session that has sent it.
         await local.journal.sync()
