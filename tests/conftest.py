@@ -224,6 +224,15 @@ def _same_order(request):
 
 
 @pytest.fixture(autouse=True)
+def _own_caches(tmp_path_factory):
+    """Commands report unsent work in any cache of the user, so each test has its own caches."""
+    home = tmp_path_factory.getbasetemp() / "caches" / uuid.uuid4().hex
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CACHE_HOME", str(home))
+        yield
+
+
+@pytest.fixture(autouse=True)
 def _same_logging():
     """A command that runs in this process sets up its logging, which later tests must not get."""
     root = logging.getLogger()
