@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -13,6 +14,7 @@ from ..fs.discovery.members import Readdress
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, CONTAINERS_BYTES, FIRST_LINK_TIMEOUT_MS
 from ..fs.ports import Ports
+from .coda.disconnected.connectivity import Order
 from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers
@@ -72,6 +74,13 @@ class Disconnection(NamedTuple):
     overview: Overview
     guarded: Guarded
 
+    def order(self, order: Order) -> None:
+        """Follow an order, also in later mounts once the journal is committed."""
+        self.local.store_order(order)
+        self.servers.connectivity.order = order
+        self.servers.connectivity.is_flushing = False
+        self.servers.decide()
+
 
 class Client:
     """A running client; made by ``open_client``."""
@@ -93,10 +102,19 @@ class Client:
         self._tasks = tasks
 
     @property
+    def trouble(self) -> str:
+        """Which servers do not answer or put off requests, and why; empty: none."""
+        return "; ".join(filter(None, (self.meta.trouble, self._connections.trouble)))
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether a request to a chunkserver is in flight."""
+        return bool(self._connections.busy)
+
+    @property
     def standing(self) -> Standing:
         """The current state."""
-        troubles = [text for text in (self.meta.trouble, self._connections.trouble) if text]
-        waits_for = "; ".join(troubles) or ", ".join(self._connections.busy)
+        waits_for = self.trouble or ", ".join(self._connections.busy)
         return Standing(self.vfs.unwritten_bytes, waits_for)
 
     async def close(self) -> None:
@@ -181,20 +199,11 @@ async def open_client(
     tasks.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
-
-        @asynccontextmanager
-        async def courier() -> AsyncIterator[Core]:
-            with_servers = options._replace(mode=mode_named(COURIER_MODE), write_back=False)
-            client = await open_client(
-                ports, identity, with_servers, tasks, counters=meta.counters, claims=True
-            )
-            try:
-                yield client.vfs.core
-            finally:
-                await client.close()
-
+        couriers = _Couriers(ports, identity, options, tasks, meta.counters)
         metadata = vfs.core.metadata
-        sender = Reintegration(local, servers, containers, metadata, identity.host, courier)
+        sender = Reintegration(local, servers, containers, metadata, identity.host, couriers.open)
+        overview.trouble = lambda: meta.trouble
+        overview.obstacle = lambda: couriers.obstacle(sender.failure)
 
         async def send() -> None:
             await verify(containers)  # no damaged bytes
@@ -204,10 +213,46 @@ async def open_client(
         tasks.start_soon(servers.run)
         tasks.start_soon(send)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
-        guarded = Guarded(vfs, servers, containers, ports.disk, courier)
+        guarded = Guarded(vfs, servers, containers, ports.disk, couriers.open)
         disconnection = Disconnection(local, servers, containers, sender, hoard, overview, guarded)
         return Client(meta, connections, chunks, vfs, tasks, disconnection)
     return Client(meta, connections, chunks, vfs, tasks)
+
+
+class _Couriers:
+    """The clients that send the log of a mount, or plan that."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        identity: Identity,
+        options: MountOptions,
+        tasks: trio.Nursery,
+        counters: Counters,
+    ) -> None:
+        options = options._replace(mode=mode_named(COURIER_MODE), write_back=False)
+        self._new = partial(
+            open_client, ports, identity, options, tasks, counters=counters, claims=True
+        )
+        self._running: list[Client] = []
+
+    def obstacle(self, failure: str) -> str:
+        """Why changes are not being sent. ``failure``: of the last attempt. Neither that nor an
+        unreachable chunkserver counts while a transfer is running, which may take long."""
+        if any(one.is_transferring for one in self._running):
+            return ""
+        return failure or "; ".join(one.trouble for one in self._running if one.trouble)
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[Core]:
+        """A client with a session of its own."""
+        client = await self._new()
+        self._running.append(client)
+        try:
+            yield client.vfs.core
+        finally:
+            self._running.remove(client)
+            await client.close()
 
 
 async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: int) -> str:

@@ -1,6 +1,7 @@
 """The ``-o`` options of a mount, from text. Pure."""
 
 import re
+import shlex
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 from itertools import combinations
@@ -73,6 +74,8 @@ class MountOptions(NamedTuple):
     fscontext: str = ""
     defcontext: str = ""
     rootcontext: str = ""
+    on_conflict: tuple[str, ...] = ()
+    """Mode coda: the program to run for conflicts, with its first arguments."""
 
 
 class SnapshotName(NamedTuple):
@@ -135,6 +138,19 @@ def _snapshot(text: str) -> str:
     return text
 
 
+def _command(text: str) -> tuple[str, ...]:
+    """Split a command as a shell would. Enclosing double quotes only protect its commas."""
+    try:
+        words = shlex.split(text[1:-1] if re.fullmatch(r'"[^"]*"', text) else text)
+    except ValueError as error:
+        raise TideError(Code.INVALID, f"the command cannot be split into words: {error}") from None
+    if not words or not words[0] or words[0].startswith("-"):
+        raise TideError(Code.INVALID, "name a program")
+    if "/" in words[0]:
+        _absolute(words[0])
+    return tuple(words)
+
+
 def _fsync_named(text: str) -> bool:
     if text not in _FSYNCS:
         raise TideError(Code.INVALID, f"there are {', '.join(_FSYNCS)}")
@@ -189,6 +205,12 @@ OPTIONS: dict[str, _Option] = {
         None,
         "modes afs, coda: local (default), or publish: to the servers, as close does",
     ),
+    "on_conflict": _Option(
+        "on_conflict",
+        _command,
+        None,
+        "mode coda: a command to run with the paths of conflicts and refused changes",
+    ),
     "read_ahead": _Option(
         "read_ahead_bytes", _at_least(0), None, "how far the kernel reads ahead (root only)"
     ),
@@ -230,7 +252,7 @@ _NOT_WITH_SNAPSHOT = {
     "volume": "PATH starts at the root of the file system, and so selects the volume",
     "mode": "a snapshot never changes, so it has no consistency mode",
     "cache_dir": "a snapshot is cached in memory only",
-    **dict.fromkeys(("rw", "fsync", "writeback"), "a snapshot is read-only"),
+    **dict.fromkeys(("rw", "fsync", "writeback", "on_conflict"), "a snapshot is read-only"),
 }
 
 

@@ -10,6 +10,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ..client import Client, Standing
+from ..coda.disconnected.salvage import Backlog
 from ..modes import Mode, mode_named
 from ..vfs.interface import KernelCaches
 from ..vfs.vfs import Vfs
@@ -43,12 +44,12 @@ class Clients:
         )
 
     @property
-    def kept_changes(self) -> int:
-        """Changes that are only on this machine, and safe there."""
+    def backlog(self) -> Backlog:
+        """The changes that are only on this machine, and the unresolved conflicts."""
         client = self.disconnectable
         if client is None or client.disconnection is None:
-            return 0
-        return len(client.disconnection.local.log)
+            return Backlog()
+        return client.disconnection.overview.backlog
 
     async def open_mode(self, name: str, kernel: KernelCaches) -> Vfs:
         """Open a client for one more mode. On a hard mount this waits for the servers."""

@@ -25,6 +25,7 @@ from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.mount import (
     AddToHoard,
     ConnectionStatus,
+    FlushLog,
     GetConnection,
     GetPlan,
     GetWalk,
@@ -32,7 +33,9 @@ from ...fs.messages.mount import (
     HoardLines,
     ListHoard,
     ListMissing,
+    ListSyncedOpen,
     MissingPaths,
+    OpenPaths,
     OrderConnection,
     Plan,
     PlannedChange,
@@ -48,6 +51,7 @@ from ..client import Client, Disconnection
 from ..coda.disconnected.connectivity import Order
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
+from ..wholefile.store import was_synced
 from .clients import Clients
 from .control_conflicts import ConflictControl
 from .control_lists import MountPaths, first_part
@@ -69,6 +73,8 @@ class Control:
         self._answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             GetConnection: lambda request: self._status(),
             OrderConnection: self._order,
+            FlushLog: self._flush,
+            ListSyncedOpen: self._list_synced_open,
             GetPlan: self._plan,
             **conflicts.answers,
             ListHoard: self._list_hoard,
@@ -77,7 +83,7 @@ class Control:
             StartWalk: lambda request: self._walking.start(fetch=request.fetch),
             GetWalk: lambda request: self._walking.progress,
             ListMissing: self._list_missing,
-            CreateOwnSnapshot: clients.own.meta.relay,
+            CreateOwnSnapshot: self._snapshot,
             CreateSnapshot: clients.own.meta.relay,  # from the command of release 0.2
         }
 
@@ -138,11 +144,11 @@ class Control:
         return parts
 
     def _status(self) -> ConnectionStatus:
-        client, parts = self._client, self._parts
+        parts = self._parts
         sent, _ = parts.reintegration.progress
-        return replace(parts.overview.status(), sent=sent, trouble=client.meta.trouble)
+        return replace(parts.overview.status(), sent=sent)
 
-    def _order(self, request: OrderConnection) -> ConnectionStatus:
+    async def _order(self, request: OrderConnection) -> ConnectionStatus:
         try:
             order = Order(request.order)
         except ValueError:
@@ -150,11 +156,35 @@ class Control:
             raise TideError(
                 Code.INVALID, f"there is no order {request.order!r}; there are {there}"
             ) from None
-        servers = self._parts.servers
-        servers.connectivity.order = order
         log.info("ordered: %s", order.value)
-        servers.decide()
+        self._parts.order(order)
+        status = self._status()
+        try:
+            await self._parts.local.journal.sync()
+        except TideError as error:  # to reconnect is the remedy for a full disk
+            log.warning("the order may not survive a remount: %s", error)
+        return status
+
+    def _flush(self, request: FlushLog) -> ConnectionStatus:
+        self._parts.servers.connectivity.is_flushing = bool(self._parts.local.log)
         return self._status()
+
+    def _list_synced_open(self, request: ListSyncedOpen) -> OpenPaths:
+        parts, paths = self._parts, self._paths
+        parts.servers.catch_up()
+        tree = parts.local.tree
+        below = tree.path(request.directory).rstrip("/") + "/"
+        synced = (tree.path(one.inode) for one in parts.containers.all_changed() if was_synced(one))
+        return OpenPaths(
+            first_part((paths.shown(one) for one in synced if one.startswith(below)), str)[0]
+        )
+
+    async def _snapshot(self, request: CreateOwnSnapshot) -> Message:
+        """A directory that was created offline has another inode number on the servers."""
+        own = self._clients.own
+        if own.disconnection is not None:
+            request = replace(request, inode=own.disconnection.servers.numbers.there(request.inode))
+        return await own.meta.relay(request)
 
     async def _plan(self, request: GetPlan) -> Plan:
         planned = await self._parts.reintegration.plan(request.after, PLANNED_AT_ONCE)

@@ -21,6 +21,7 @@ from ...fs.attributes import Attributes
 from ...fs.discovery.members import Readdress
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.limits import FIRST_LINK_TIMEOUT_MS
 from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
@@ -28,6 +29,7 @@ from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.process import allow_many_files, use_memory_freely
 from ..client import Client, Identity, open_client
+from ..coda.disconnected.connectivity import Order
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
 from ..fuse.choice import MountedDriver, Place, candidates, open_driver
@@ -38,6 +40,7 @@ from ..wholefile.cache_dir import cache_folder, folder_of
 from . import sd_notify
 from .clients import Clients
 from .control import Control
+from .notices import Notices, log_other_caches
 from .point import check_machine, free_point
 from .progress import Progress
 from .remembered import compare, note_end
@@ -102,6 +105,7 @@ async def _mount_and_serve(
         RealDisk("/"),
         client_network(RealNetwork(), request.identity),
     )
+    notices = Notices(request.point, request.root, request.options.on_conflict)
     with ExitStack() as folders:
 
         async def open_in(mode: Mode) -> Client:
@@ -113,14 +117,23 @@ async def _mount_and_serve(
                 if mode.disconnects and mode is request.options.mode:
                     await _compare(client, own_ports, request)
                 folders.push(opening.pop_all())
+            if client.disconnection is not None:
+                notices.watch(client.disconnection.local)
             return client
 
         own = await open_in(request.options.mode)
         clients = Clients(own, open_in, is_hard=request.options.timeout_ms is None)
         progress = Progress(clients)
         nursery.start_soon(progress.report_forever)
+
+        def ready() -> None:
+            nursery.start_soon(notices.run)  # the command may read the mount
+            on_ready()
+
         try:
-            await _Mounting(clients, request, on_ready, end, progress, ports).serve()
+            # Before the mount exists: it may hide a cache, and this process must not read it.
+            await log_other_caches(_lone_folder(request) if clients.disconnectable else "")
+            await _Mounting(clients, request, ready, end, progress, ports).serve()
         finally:
             progress.set_ending()
             await _close(clients, progress)
@@ -140,6 +153,12 @@ async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
     parts = client.disconnection
     if parts is not None:
         parts.local.tree.mount(request.root)  # before the first walk through the hoard
+        is_ordered = parts.local.order is Order.DISCONNECT
+        if cluster and is_ordered and parts.local.tree.inode(request.root) is None:
+            log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
+            parts.order(Order.NONE)
+            with trio.move_on_after(FIRST_LINK_TIMEOUT_MS / 1000):
+                await parts.servers.changed.wait()
     try:
         await compare(ports.disk, request.options, point, addresses, request.root, cluster)
         if not cluster and parts and parts.local.tree.inode(request.root) is None:
@@ -158,7 +177,7 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
     options, point = request.options, request.point
     if options.mode.disconnects:
         disk = RealDisk(_lone_folder(request))
-        await note_end(disk, options, point, clients.kept_changes)
+        await note_end(disk, options, point, clients.backlog)
 
 
 def _lone_folder(request: MountRequest) -> str:

@@ -6,6 +6,7 @@ import logging
 import trio
 
 from . import sd_notify
+from .caches import backlog_words
 from .clients import Clients
 from .status_file import StatusFile, waiting_for
 
@@ -60,5 +61,8 @@ class Progress:
             )
         if outcome:
             log.error("%s", outcome)
+        backlog = self._clients.backlog
+        if any(backlog):
+            log.warning("left in the cache: %s", ", ".join(backlog_words(backlog)))
         if self.status_file is not None:
-            self.status_file.close(outcome, self._clients.kept_changes)
+            self.status_file.close(outcome, *backlog)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
+from ..coda.disconnected.salvage import Backlog
 from ..options import MountOptions
 from ..wholefile.cache_dir import folder_of
 
@@ -34,13 +35,21 @@ class Remembered(msgspec.Struct, frozen=True):
     volumes: dict[str, Shown] = {}
     kept_changes: int | None = 0
     """How many changes no server had when the last mount ended; None: it has not, or was killed."""
+    conflicts: int | None = None
+    """How many conflicts were unresolved then; None: a mount of release 0.2 has not counted."""
+    point: str = ""
+    """The mount point: the name of the cache may have only its end."""
 
 
 def remembered(options: MountOptions, point: str) -> Remembered:
     """What is known of earlier mounts on this point. Nothing is locked."""
+    return remembered_in(Path(folder_of(options.cache_folder, point, works_alone=True)))
+
+
+def remembered_in(folder: Path) -> Remembered:
+    """The same from a cache directory."""
     try:
-        text = Path(folder_of(options.cache_folder, point, works_alone=True), NAME).read_bytes()
-        return msgspec.json.decode(text, type=Remembered)
+        return msgspec.json.decode((folder / NAME).read_bytes(), type=Remembered)
     except (OSError, msgspec.DecodeError):
         return Remembered()
 
@@ -54,7 +63,7 @@ async def compare(
     if cluster:
         shown = Shown(root, options.mode.name, options.is_mode_asked)
         volumes = {**before.volumes, options.volume: shown}
-        await _write(disk, before, Remembered(list(addresses), volumes, None))
+        await _write(disk, before, Remembered(list(addresses), volumes, None, point=point))
     elif before.addresses and not set(addresses).intersection(before.addresses):
         raise TideError(
             Code.WRONG_CLUSTER,
@@ -65,10 +74,11 @@ async def compare(
         await _write(disk, before, replace(before, kept_changes=None))
 
 
-async def note_end(disk: Disk, options: MountOptions, point: str, kept_changes: int) -> None:
+async def note_end(disk: Disk, options: MountOptions, point: str, backlog: Backlog) -> None:
     """The mount has ended."""
     before = remembered(options, point)
-    await _write(disk, before, replace(before, kept_changes=kept_changes))
+    after = replace(before, kept_changes=backlog.changes, conflicts=backlog.conflicts)
+    await _write(disk, before, after)
 
 
 async def _write(disk: Disk, before: Remembered, after: Remembered) -> None:

@@ -46,6 +46,9 @@ class Status(msgspec.Struct, frozen=True):
     socket: str = ""
     """The name of the socket for commands. Older releases have none here, and ``.sock`` in place
     of ``.json``."""
+    conflicts: int = 0
+    """At the end: unresolved conflicts, including ``refused``."""
+    refused: int = 0
 
 
 class StatusFile:
@@ -71,10 +74,17 @@ class StatusFile:
         """The mount is about to be unmounted."""
         self._change(ending=True)
 
-    def close(self, outcome: str, kept_changes: int = 0) -> None:
+    def close(
+        self, outcome: str, kept_changes: int = 0, conflicts: int = 0, refused: int = 0
+    ) -> None:
         """Write the outcome, and remove the name of the file."""
         self._change(
-            unwritten_bytes=0, waits_for="", outcome=outcome[:1_000], kept_changes=kept_changes
+            unwritten_bytes=0,
+            waits_for="",
+            outcome=outcome[:1_000],
+            kept_changes=kept_changes,
+            conflicts=conflicts,
+            refused=refused,
         )
         try:
             if self._path.stat().st_ino == os.fstat(self._file).st_ino:

@@ -31,12 +31,12 @@ def unmount(
     *,
     lazy: bool = False,
     report: Report | None = None,
-    kept: Callable[[int], None] | None = None,
+    kept: Callable[[status_file.Status], None] | None = None,
 ) -> list[Place]:
     """Unmount, and wait until the process has written everything to the servers and ended.
 
     ``report`` is called with what it waits for, when that takes more than a moment. ``kept`` is
-    called with the number of changes that only this machine has, if there are any. ``lazy``:
+    called with the last status, which counts what the mount has left in its cache. ``lazy``:
     unmount also if the mount is in use, and do not wait. INVALID when no TideFS is mounted there;
     DEVICE_ERROR when written data is lost.
 
@@ -61,9 +61,9 @@ def unmount(
         others = waiting.until_ended(mount.device, before)
         if not others:
             status = watch.read()
+            if kept is not None:
+                kept(status)
             _judge(point, status)
-            if kept is not None and status.kept_changes:
-                kept(status.kept_changes)
         return others
     finally:
         watch.close()

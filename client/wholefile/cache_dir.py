@@ -1,18 +1,25 @@
 """The folder on the local disk where a mount keeps whole files; one mount uses it at a time."""
 
+import hashlib
+import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
 from ...fs.errors import Code, TideError
+from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
+
+log = logging.getLogger(__name__)
 
 NAME_BYTES = 200
 ROLE = "mount"
 ALONE = "+alone"
 """At the end of a folder's name. In the name of a mount point a plus sign is quoted."""
+ELSEWHERE = "+elsewhere"
+"""In the default directory: a symbolic link to each directory that ``-o cache_dir=`` has named."""
 
 
 def default_folder() -> str:
@@ -43,4 +50,61 @@ def cache_folder(folder: str | None, point: str, *, works_alone: bool = False) -
             " local disk (-o cache_dir=FOLDER)",
         )
     with locked(own, ROLE):
+        if folder is not None:
+            _register(parent, point)
         yield own
+
+
+def _register(parent: str, point: str) -> None:
+    """Let ``all_folders`` find the caches in ``parent``."""
+    links = Path(os.path.realpath(default_folder()), ELSEWHERE)
+    reason = "the mount hides it"
+    if not links.is_relative_to(point):
+        try:
+            links.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            links.mkdir(mode=0o700, exist_ok=True)
+            with suppress(FileExistsError):
+                (links / hashlib.sha256(os.fsencode(parent)).hexdigest()[:32]).symlink_to(parent)
+        except OSError as error:
+            reason = error.strerror or str(error)
+        else:
+            return
+    log.warning(
+        "%s cannot be recorded in %s (%s): commands find unsent work in it only if it is named, as"
+        " in `tidefs salvage %s`",
+        *(parent, links, reason, parent),
+    )
+
+
+def all_folders(folder: str | None = None) -> list[Path]:
+    """The cache directories of this user: in the default place, wherever ``-o cache_dir=`` has put
+    one, and in ``folder``."""
+    default = Path(default_folder())
+    parents = [default, *_entries(default / ELSEWHERE), *([Path(folder)] if folder else [])]
+    real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)
+    return [one for parent in real for one in folders_in(parent) if _is_own(one)]
+
+
+def folders_in(parent: Path) -> list[Path]:
+    """The cache directories in one directory."""
+    return [one for one in _entries(parent) if is_cache(one)]
+
+
+def is_cache(folder: Path) -> bool:
+    """Whether a mount has used the directory as its cache. A damaged cache may lack any file."""
+    has = {name for name in (LOCK, "identity", "c", "journal") if os.path.lexists(folder / name)}
+    return {"identity", "c"} <= has or (bool(has) and "%2F" in folder.name)
+
+
+def _is_own(folder: Path) -> bool:
+    try:
+        return folder.stat().st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def _entries(folder: Path) -> list[Path]:
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []

@@ -33,9 +33,20 @@ def in_words(status: ConnectionStatus) -> str:
     """All of it in one sentence."""
     ordered = ", as ordered" if status.order == status.state else ""
     parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", waiting(status)]
+    if status.obstacle:
+        parts.append(f"changes cannot be sent: {status.obstacle}")
+    elif status.trouble and status.order != status.state:
+        parts.append(status.trouble)
     if status.conflicts:
-        parts.append(f"{count(status.conflicts, 'conflict')} to resolve")
+        parts.append(unresolved(status.conflicts, status.refused))
     return "; ".join(parts)
+
+
+def unresolved(conflicts: int, refused: int) -> str:
+    """The entries in the list of conflicts, of which ``refused`` are not on the servers."""
+    counts = {"conflict": conflicts - refused, "refused change": refused}
+    words = (count(number, noun) for noun, number in counts.items() if number)
+    return f"{' and '.join(words)} to resolve"
 
 
 def connection_lines(told: dict[str, Any] | None) -> list[str]:

@@ -2,33 +2,32 @@
 again."""
 
 import json
+from typing import NamedTuple
 
 import click
-import trio
 from msgspec.structs import asdict
 
-from ...client.coda.disconnected.connectivity import Order, State
+from ...client.coda.disconnected.connectivity import Order
+from ...client.coda.disconnected.salvage import is_refusal
+from ...client.mount.caches import Cache
 from ...fs.messages.mount import (
     ConflictEntry,
     ConnectionStatus,
-    GetConnection,
     GetPlan,
     OrderConnection,
     PlannedChange,
 )
 from ...fs.process.quantities import format_size
+from ..admin import unsent_work
 from ..admin.conflict_list import conflict_lines, conflicts_after
-from ..admin.connection_words import in_words, waiting
+from ..admin.connection_words import in_words
 from ..admin.mount_client import MountClient, with_mount
+from ..admin.sending import send_all
 from ..console import count, say
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
-POLL_S = 0.2
-SILENT_S = 10.0
-"""So long ``reconnect`` waits for a server to answer."""
-REPORT_EACH = 10
-"""One poll in so many may report the progress: every two seconds."""
+ROWS_SHOWN = 50
 
 _as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
 
@@ -44,7 +43,8 @@ _as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSO
 def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     """Let the mount on MOUNT work without its servers, until `tidefs reconnect`.
 
-    Only a mount in mode coda can do that. Changes are kept on this machine.
+    Only a mount in mode coda can do that. Changes are kept on this machine. The order also
+    applies to later mounts on the same mount point.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
 
@@ -66,52 +66,92 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
 def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     """Let the mount on MOUNT use its servers again, and send them all changes that wait.
 
-    The command returns when everything is sent. If it is interrupted, the mount continues.
+    The command returns when no change waits, also on a weak connection. If it is interrupted, the
+    mount continues. It lists all unresolved conflicts and refused changes.
+
+    Exit code 0: the servers have all work, perhaps with conflicts. 3: changes cannot be sent now.
+    8: refused changes are unresolved, or an unmounted cache has unsent work of this file system.
     """
     if only_plan:
         _print_plan(mount_point, with_mount(mount_point, _plan), as_json=as_json)
         return
-    waited, status, conflicts = with_mount(mount_point, _reconnect)
+    try:
+        outcome = with_mount(mount_point, _reconnect)
+    except Failure as failure:
+        if failure.exit_code == Exit.UNREACHABLE:
+            for line in unsent_work.notices(unsent_work.caches()):
+                say(line)
+        raise
+    caches = unsent_work.caches()
+    others = [one for one in caches if not (one.is_mounted and one.point == outcome.point)]
+    clusters = {one.cluster for one in caches if one not in others} - {""}
+    stranded = [
+        one for one in others if one.cluster in clusters and one.has_unsent and not one.is_mounted
+    ]
     if as_json:
-        told = {**asdict(status), "new_conflicts": [asdict(one) for one in conflicts]}
+        told = {
+            **asdict(outcome.status),
+            "new_conflicts": [asdict(one) for one in outcome.listed if one.number > outcome.known],
+            "unresolved": [asdict(one) for one in outcome.listed],
+            "other_caches": unsent_work.as_json(others),
+        }
         click.echo(json.dumps(told, indent=2))
-        return
-    sent = f" ({count(waited, 'change')})" if waited else ""
-    click.echo(f"{mount_point}: {status.state}, and everything is sent{sent}")
-    if conflicts:
-        click.echo(f"{count(len(conflicts), 'change')} met others, and both versions were kept:")
-        click.echo("\n".join(conflict_lines(conflicts)))
-        click.echo(f"resolve them with: tidefs conflicts resolve {mount_point} NUMBER ...")
+    else:
+        click.echo(
+            "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
+        )
+    if outcome.refused or stranded:
+        click.get_current_context().exit(Exit.PARTLY)
 
 
-async def _reconnect(mount: MountClient) -> tuple[int, ConnectionStatus, list[ConflictEntry]]:
-    """How many changes were waiting; the connection when all are sent; the conflicts that arose."""
+class _Outcome(NamedTuple):
+    """``waited``: how many changes the log had. ``listed``: all unresolved conflicts; those with a
+    number above ``known`` are new."""
+
+    point: str
+    waited: int
+    status: ConnectionStatus
+    listed: list[ConflictEntry]
+    known: int
+
+    @property
+    def refused(self) -> list[ConflictEntry]:
+        return [one for one in self.listed if is_refusal(one.kind)]
+
+
+async def _reconnect(mount: MountClient) -> _Outcome:
     known = max((one.number for one in await conflicts_after(mount, 0)), default=0)
     waited = (await mount.ask(OrderConnection(Order.NONE.value))).changes
-    began, polls, reported = trio.current_time(), 0, ""
-    while True:
-        status = await mount.ask(GetConnection())
-        if status.state == State.CONNECTED.value and not status.changes:
-            return waited, status, await conflicts_after(mount, known)
-        if status.state != State.DISCONNECTED.value:
-            began = trio.current_time()
-        elif trio.current_time() - began > SILENT_S:
-            raise _unreachable(mount.point, status)
-        polls += 1
-        text = f"{status.state}, {count(status.changes, 'change')} to send"
-        if polls % REPORT_EACH == 0 and text != reported:
-            reported = text
-            say(f"{text} ...")
-        await trio.sleep(POLL_S)
+    status = await send_all(mount)
+    return _Outcome(mount.point, waited, status, await conflicts_after(mount, 0), known)
 
 
-def _unreachable(point: str, status: ConnectionStatus) -> Failure:
-    reason = f" ({status.trouble})" if status.trouble else ""
-    return Failure(
-        Exit.UNREACHABLE,
-        f"{point}: no server answers{reason}; {waiting(status)}. The mount connects again by itself"
-        " as soon as one does",
-    )
+def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
+    refused = outcome.refused
+    conflicts = [one for one in outcome.listed if not is_refusal(one.kind)]
+    sent = f" ({count(outcome.waited, 'change')})" if outcome.waited else ""
+    result = f"and everything is sent{sent}"
+    if refused:
+        result = "but some work is not on the servers"
+    elif stranded:
+        result = f"and its changes are sent{sent}, but another cache has unsent work"
+    lines = [f"{point}: {outcome.status.state}, {result}"]
+    if conflicts:
+        lines += [f"{count(len(conflicts), 'unresolved conflict')}:", *_table(point, conflicts)]
+    if refused:
+        lines += [f"{count(len(refused), 'refused or damaged change')}:", *_table(point, refused)]
+        lines += [f"export the files with: tidefs salvage {point} DESTINATION"]
+    if outcome.listed:
+        lines += [f"resolve them with: tidefs conflicts resolve {point} NUMBER ..."]
+    return lines
+
+
+def _table(point: str, listed: list[ConflictEntry]) -> list[str]:
+    """The newest entries."""
+    lines = conflict_lines(listed[-ROWS_SHOWN:])
+    if len(listed) > ROWS_SHOWN:
+        lines.append(f"and {len(listed) - ROWS_SHOWN:,} older ones: tidefs conflicts list {point}")
+    return lines
 
 
 async def _plan(mount: MountClient) -> list[PlannedChange]:

@@ -9,33 +9,33 @@ import logging
 import os
 import select
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from urllib.parse import quote
 
 import click
 import trio
 
-from ...client.coda.disconnected.connectivity import State
+from ...client.coda.disconnected.connectivity import Order, State
 from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
-from ...client.mount.remembered import remembered
 from ...client.mount.status_file import runtime_folder
 from ...client.options import MountOptions, help_text, parse_options
 from ...fs.access.keyring import Keyring, own_folder
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
-from ..admin.connection_words import waiting
+from ..admin.connection_words import unresolved, waiting
 from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.sources import HELP, Source, parse_source
-from ..console import count, say
-from ..exits import Exit, Failure
+from ..admin.unsent_work import caches, notices
+from ..console import say
+from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import open_cluster, resolved
 from ..local_cluster.folder import is_cluster, os_failures
 from ..local_cluster.mount_refs import REFS_FOLDER, use_cluster
@@ -102,7 +102,9 @@ def mount(
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
-    with _servers_of(source, point) as (addresses, name, identity):
+    # A process in the background leaves the report to the command that has started it.
+    reporting = _naming_unsent_work(options, point) if ready_descriptor is None else nullcontext()
+    with reporting, _servers_of(source, point) as (addresses, name, identity):
         if root is None:
             chosen = choose_volume(addresses, options, point, limits.volume, identity)
         else:
@@ -125,8 +127,8 @@ def mount(
             click.echo(f"mounted {name} on {point} ({_shown(options)}{only})")
             if chosen.mode.disconnects:
                 _say_what_waits(point)
-            else:
-                _say_if_kept(options, point)
+            for line in notices(caches(), except_mounted=[point]):
+                click.echo(line)
             click.echo(f"unmount with: tidefs umount {point}")
 
 
@@ -166,24 +168,35 @@ def _say_what_waits(point: str) -> None:
     """Say whether a server answers, and what waits for it or for a person."""
     mount = mount_at(point)
     status = None if mount is None else connection_of(mount)
-    if status is not None and status.state == State.DISCONNECTED.value:
-        click.echo(f"no server answers: what is on this machine can be used; {waiting(status)}")
-    elif status is not None and status.changes:
-        click.echo(f"{waiting(status)}; `tidefs reconnect {point}` shows how they are sent")
-    if status is not None and status.conflicts:
-        number = count(status.conflicts, "conflict")
-        click.echo(f"{number} to resolve: `tidefs conflicts list {point}` shows what happened")
-
-
-def _say_if_kept(options: MountOptions, point: str) -> None:
-    """Say that changes wait for a mount in another mode."""
-    kept = remembered(options, point).kept_changes
-    if kept is None or kept:
-        number = "there may be changes" if kept is None else count(kept, "change")
+    if status is None:
+        return
+    if status.order != Order.NONE.value:
         click.echo(
-            f"{number} of an earlier mount on {point} that no server has: mount it with --mode coda"
-            " to send them"
+            f"{status.order}, as `tidefs disconnect` has ordered; {waiting(status)}. Connect it"
+            f" with: tidefs reconnect {point}"
         )
+    elif status.state == State.DISCONNECTED.value:
+        click.echo(f"no server answers: what is on this machine can be used; {waiting(status)}")
+    elif status.changes:
+        click.echo(f"{waiting(status)}; `tidefs reconnect {point}` shows how they are sent")
+    if status.conflicts:
+        click.echo(
+            f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list {point}` shows"
+            " what happened"
+        )
+
+
+@contextmanager
+def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
+    """If the mount fails, the error also names the work that waits for this mount point."""
+    try:
+        yield
+    except (Failure, TideError) as error:
+        lines = notices(one for one in caches(options.cache_folder) if one.point == point)
+        if not lines:
+            raise
+        failure = error if isinstance(error, Failure) else failure_of(error)
+        raise Failure(Exit(failure.exit_code), "\n".join([failure.message, *lines])) from None
 
 
 def _check_not_hidden(source: Source, point: Path) -> None:

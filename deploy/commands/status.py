@@ -7,7 +7,7 @@ import click
 from ...fs.errors import TideError
 from ...fs.messages.meta import Status
 from ...fs.process.quantities import format_size
-from ..admin import metrics
+from ..admin import metrics, unsent_work
 from ..admin.cluster_report import (
     MountReport,
     Report,
@@ -49,11 +49,15 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     if as_metrics:
         context.exit(_print_metrics(target))
     report, exit_code = look(target)
+    caches = unsent_work.caches()
     if as_json:
-        click.echo(json.dumps(report.as_builtins(), indent=2))
+        told = {**report.as_builtins(), "caches": unsent_work.as_json(caches)}
+        click.echo(json.dumps(told, indent=2))
     else:
         access = _access(target, answers=exit_code in (Exit.OK, Exit.WRONG))
-        click.echo("\n".join(_lines(report, access)))
+        shown = [one.mount_point for one in report.mounts if one.connection]
+        notices = unsent_work.notices(caches, except_mounted=shown)
+        click.echo("\n".join(_lines(report, access, notices)))
     context.exit(exit_code)
 
 
@@ -108,7 +112,7 @@ def _access(target: Target, *, answers: bool) -> str:
     )
 
 
-def _lines(report: Report, access: str) -> list[str]:
+def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
     """The report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
@@ -130,6 +134,7 @@ def _lines(report: Report, access: str) -> list[str]:
             *([f"access   {access}"] if access else []),
         ]
     lines += [_mount_line(mount) for mount in report.mounts]
+    lines += [f"cache    {notice}" for notice in notices]
     if report.servers:
         heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS"]
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]

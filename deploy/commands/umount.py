@@ -4,9 +4,13 @@ from pathlib import Path
 
 import click
 
+from ...client.coda.disconnected.salvage import Backlog
 from ...client.fuse import mountinfo
+from ...client.mount.status_file import Status
 from ...client.mount.unmount import unmount
 from ...fs.errors import Code, TideError
+from ..admin.connection_words import unresolved
+from ..admin.unsent_work import caches, notices
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster
@@ -27,12 +31,23 @@ def umount(mount_point: str, lazy: bool) -> None:
     """
     point, mount = mountinfo.find(mount_point)
 
-    def kept(changes: int) -> None:
-        say(
-            f"{count(changes, 'change')} that no server has yet"
-            f" {'is' if changes == 1 else 'are'} safe on this machine, and will be sent when the"
-            f" same file system is mounted on {point} again with --mode coda"
-        )
+    reported: list[Backlog] = []
+
+    def kept(status: Status) -> None:
+        if any(backlog := Backlog(status.kept_changes, status.conflicts, status.refused)):
+            reported.append(backlog)
+        if changes := status.kept_changes:
+            say(
+                f"{count(changes, 'change')} that no server has yet"
+                f" {'is' if changes == 1 else 'are'} safe on this machine, and will be sent when"
+                f" the same file system is mounted on {point} again with --mode coda;"
+                f" `tidefs salvage {point} DESTINATION` exports the files"
+            )
+        if status.conflicts:
+            say(
+                f"{unresolved(status.conflicts, status.refused)}: mount it again with --mode coda,"
+                f" and see `tidefs conflicts list {point}`"
+            )
 
     try:
         others = unmount(point, lazy=lazy, report=lambda text: say(f"{text} ..."), kept=kept)
@@ -40,6 +55,9 @@ def umount(mount_point: str, lazy: bool) -> None:
         if error.code is Code.INVALID:
             raise Failure(Exit.WRONG, error.detail) from None
         raise
+    unreported = [one for one in caches() if one.point != point or one.backlog not in reported]
+    for line in notices(unreported):
+        say(line)
     if others:
         say(
             f"tidefs: {point} is unmounted. The same file system is still mounted on"

@@ -122,7 +122,7 @@ def test_changes_for_one_cluster_are_not_sent_to_another(laptop, embedded):
     assert "1 changes and 0 conflicts of cluster" in done.stderr
     assert "-o cache_dir=" in done.stderr
     said = laptop.mount("--mode", "strict").stdout
-    assert "1 change of an earlier mount" in said
+    assert f"an earlier mount on {laptop.point} has 1 unsent change" in said
     assert "--mode coda" in said
 
 

@@ -15,12 +15,12 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
 from .change_log import ChangeLog
 from .conflicts import Conflict, Conflicts, Kind
-from .connectivity import Connectivity, State
+from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
 from .frames import Writes
 from .inode_numbers import Numbers
 from .journal import Journal, Vouched, always
-from .records import LOCAL_VERSIONS
+from .records import LOCAL_VERSIONS, ORDER
 from .salvage import ASIDE, described, unused_changes
 from .servers import DisconnectableServers, RemoteServers
 from .tree import Tree
@@ -36,18 +36,32 @@ class Local(NamedTuple):
     log: ChangeLog
     conflicts: Conflicts
 
+    @property
+    def order(self) -> Order:
+        """The last order that was stored."""
+        stored = self.journal.get(ORDER)
+        return next((one for one in Order if one.value.encode() == stored), Order.NONE)
+
+    def store_order(self, order: Order) -> None:
+        """Keep an order for later mounts, with the next commit of the journal."""
+        self.journal.put(ORDER, order.value.encode())
+
     def servers(self, ports: Ports, remote: RemoteServers) -> DisconnectableServers:
         """``remote``, or this machine in its place."""
         now_ns = ports.clock.monotonic_ns()
         state = State.CONNECTED
-        if not remote.is_linked:
+        if not remote.is_linked or self.order is Order.DISCONNECT:
             state = State.DISCONNECTED
+        elif self.order is Order.WEAK:
+            state = State.WEAK
         elif self.log:
             state = State.REINTEGRATING
+        connectivity = Connectivity(now_ns, state)
+        connectivity.order = self.order
         return DisconnectableServers(
             remote,
             Emulator(self.journal, self.tree, self.log, ports.clock, ports.disk),
-            Connectivity(now_ns, state),
+            connectivity,
             Numbers(self.journal),
             ports.clock,
             self.journal,

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ....fs.attributes import Kind
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.ports.clock import Clock
-from .connectivity import NS_PER_MS
+from .connectivity import NS_PER_MS, State
 from .local import Local
+from .salvage import Backlog
 from .servers import DisconnectableServers
 
 
@@ -17,23 +20,37 @@ class Overview:
         self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
         self._servers = servers
         self._clock = clock
+        self.trouble: Callable[[], str] = str
+        """Why no metaserver answers; empty: one does."""
+        self.obstacle: Callable[[], str] = str
+        """Why the sender makes no progress; empty: no reason is known."""
+
+    @property
+    def backlog(self) -> Backlog:
+        """What waits for the servers, or for the user."""
+        return Backlog.of(len(self._log), (one for _, one in self._conflicts.all()))
 
     def status(self) -> ConnectionStatus:
         """The connection, and the changes that wait."""
         connectivity = self._servers.connectivity
         first = next(self._log.all(), None)
         age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
+        backlog = self.backlog
+        may_send = connectivity.state in (State.REINTEGRATING, State.WEAK)
         return ConnectionStatus(
             state=connectivity.state.value,
             order=connectivity.order.value,
             state_ms=(self._clock.monotonic_ns() - connectivity.since_ns) // NS_PER_MS,
             round_trip_ms=round(connectivity.round_trip_ms),
-            changes=len(self._log),
+            changes=backlog.changes,
             changed_bytes=sum(map(self._stored_bytes, self._log.stored())),
             oldest_ms=age_ns // NS_PER_MS,
             limit_percent=self._log.fill.percent,
-            conflicts=sum(1 for _ in self._conflicts.all()),
+            conflicts=backlog.conflicts,
+            trouble=self.trouble(),
             warning=self._log.fill.warning,
+            refused=backlog.refused,
+            obstacle=self.obstacle() if may_send else "",
         )
 
     def _stored_bytes(self, inode: int) -> int:

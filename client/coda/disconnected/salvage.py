@@ -1,4 +1,4 @@
-"""Changes behind the damage in a journal: they cannot be carried out, but can be read.
+"""Reads a journal without opening it for use, also behind damage.
 
 When a journal cannot be used to its end, the whole file is kept in the folder for people
 (`journal.py`). Its name says up to where it was used.
@@ -7,15 +7,19 @@ When a journal cannot be used to its end, the whole file is kept in the folder f
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
+from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
 from ....fs.errors import Code, TideError
 from ....fs.ports.disk import Disk
 from ....metaserver.state import keys
+from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
-from .frames import valid_behind
+from .conflicts import Conflict, Kind
+from .frames import FIRST_LINE, START, chain, valid_behind
 from .logged import request_of
 from .records import LoggedChange
 from .tree import Tree, decoded
@@ -23,6 +27,51 @@ from .tree import Tree, decoded
 ASIDE = "aside"
 """What people should look at is in this folder."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
+
+
+class Backlog(NamedTuple):
+    """What waits in a cache. ``refused``: those of ``conflicts`` whose change is not on the
+    servers, because they refused it or because it is damaged."""
+
+    changes: int = 0
+    conflicts: int = 0
+    refused: int = 0
+
+    @classmethod
+    def of(cls, changes: int, conflicts: Iterable[Conflict]) -> Backlog:
+        """Count the conflicts."""
+        kinds = [one.kind for one in conflicts]
+        return cls(changes, len(kinds), sum(map(is_refusal, kinds)))
+
+
+def is_refusal(kind: str) -> bool:
+    """Whether the change of a conflict of this kind is not on the servers."""
+    return kind in (Kind.REFUSED, Kind.DAMAGED)
+
+
+class JournalImage:
+    """All that can be read from the bytes of a journal, including intact frames behind damage."""
+
+    def __init__(self, content: bytes) -> None:
+        end = max((frame.end for frame in chain(content)), default=START)
+        self.is_damaged = not content.startswith(FIRST_LINE) or bool(content[end:].strip(b"\0"))
+        self._pairs = MemoryKeyValue(written_behind(content, 0, b""))
+        self.tree = Tree(self._pairs)
+        self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)
+        self.conflicts: list[Conflict] = self._records(records.CONFLICT, Conflict)
+
+    def _records(self, prefix: bytes, kind: type[Any]) -> list[Any]:
+        found = []
+        for _, packed in self._pairs.scan(prefix):
+            try:
+                record = decoded(kind, packed)
+                if kind is LoggedChange:
+                    request_of(record)
+            except (TideError, KeyError):  # a later release wrote it
+                self.is_damaged = True
+            else:
+                found.append(record)
+        return found
 
 
 def kept_path(end: int, checksum: int) -> str:

@@ -1,0 +1,127 @@
+"""Reads the unsent work in a cache directory, without a lock and without changing anything.
+
+The cache may be in use, damaged, or from an earlier release (docs/formats.md has its layout).
+"""
+
+import os
+import re
+from collections import defaultdict
+from enum import Enum
+from pathlib import Path
+from typing import NamedTuple
+
+from ...fs.attributes import Kind
+from ...fs.messages.meta import Publish
+from ..coda.disconnected.local import JOURNAL
+from ..coda.disconnected.logged import request_of
+from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..coda.disconnected.salvage import ASIDE, Backlog, JournalImage
+from ..wholefile.cache_dir import ALONE
+from ..wholefile.store import FOLDER
+
+_CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
+_SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")
+
+
+class Origin(Enum):
+    """Why only the cache has the content of a file."""
+
+    OPEN = "written and not closed"
+    CLOSED = "not sent"
+    ASIDE = "refused or set aside"
+
+
+class UnsentFile(NamedTuple):
+    """One version of a file. ``source``: its path in the cache; empty: the file is new and empty.
+    ``inode``: 0 for what belongs to no file, such as a damaged journal."""
+
+    inode: int
+    source: str
+    origin: Origin
+
+
+class _Container(NamedTuple):
+    """Sorts from old to new."""
+
+    is_open: bool
+    version: int
+    number: int
+    path: str
+
+
+class CacheContents:
+    """One reading of a cache. ``files`` has the newest version of each file first. ``missing``:
+    the inodes whose logged content is not in the cache. ``problems``: what could not be read."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.problems: list[str] = []
+        containers = self._containers()
+        self.journal = self._journal()
+        self.files: list[UnsentFile] = []
+        self.missing: list[int] = []
+        changes = self.journal.changes
+        requests = map(request_of, changes)
+        written = {one.inode for one in requests if isinstance(one, Publish)}
+        created = {one.made for one in changes if one.made}
+        for inode in sorted({*containers, *written, *created}):
+            self._add(inode, containers[inode], inode in written, inode in created)
+        for name in self._names(ASIDE):
+            found = _SET_ASIDE.fullmatch(name)
+            inode = int(found[1]) if found else 0
+            self.files.append(UnsentFile(inode, f"{ASIDE}/{name}", Origin.ASIDE))
+
+    @property
+    def backlog(self) -> Backlog:
+        """The counts of the journal."""
+        return Backlog.of(len(self.journal.changes), self.journal.conflicts)
+
+    def _add(self, inode: int, found: list[_Container], is_written: bool, is_new: bool) -> None:
+        known = self.journal.tree.inode(inode)
+        if known is not None and (not known.links or known.kind is not Kind.FILE):
+            return
+        found = sorted(found, reverse=True)
+        files = [UnsentFile(inode, one.path, Origin.OPEN) for one in found if one.is_open]
+        closed = next((one for one in found if not one.is_open), None)
+        if closed is not None and (is_written or self._is_unsent(inode, closed.version)):
+            files.append(UnsentFile(inode, closed.path, Origin.CLOSED))
+        if not files and known is not None and (is_written or is_new):
+            if known.size:
+                self.missing.append(inode)
+            else:
+                files.append(UnsentFile(inode, "", Origin.CLOSED))
+        self.files += files
+
+    def _is_unsent(self, inode: int, version: int) -> bool:
+        """A container keeps its local version in its name for a while after it was sent."""
+        return version > LOCAL_VERSIONS and not self.journal.tree.sent_as(inode, version)
+
+    def _containers(self) -> dict[int, list[_Container]]:
+        containers: dict[int, list[_Container]] = defaultdict(list)
+        for name in self._names(FOLDER):
+            if found := _CONTAINER.fullmatch(name):
+                inode, version, number = (int(part, 16) for part in found.groups()[1:])
+                path = f"{FOLDER}/{name}"
+                containers[inode].append(_Container(bool(found[1]), version, number, path))
+        return containers
+
+    def _names(self, name: str) -> list[str]:
+        try:
+            return sorted(os.listdir(self.folder / name))
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            self.problems.append(f"{name}/ cannot be read: {error.strerror}")
+            return []
+
+    def _journal(self) -> JournalImage:
+        try:
+            image = JournalImage((self.folder / JOURNAL).read_bytes())
+        except OSError as error:
+            is_expected = self.folder.name.endswith(ALONE) and (self.folder / FOLDER).exists()
+            if is_expected or not isinstance(error, FileNotFoundError):
+                self.problems.append(f"the journal cannot be read: {error.strerror}")
+            return JournalImage(b"")
+        if image.is_damaged:
+            self.problems.append("part of the journal is damaged, or is from a later release")
+        return image

@@ -1,0 +1,131 @@
+"""Finds the caches of this user, and says which of them hold unsent work or conflicts."""
+
+import os
+import shlex
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from ...fs.process.identity import LOCK
+from ..coda.disconnected.salvage import ASIDE, Backlog
+from ..fuse.mountinfo import mount_at
+from ..wholefile.cache_dir import ALONE, all_folders, default_folder
+from ..wholefile.store import IDENTITY
+from .cache_contents import CacheContents, Origin
+from .remembered import remembered_in
+
+
+class Cache(NamedTuple):
+    """One cache directory. ``files``: how many files have unsent content. ``kept``: how many are
+    in ``aside/``. ``problems``: what could not be read."""
+
+    folder: Path
+    point: str
+    cluster: str
+    is_mounted: bool
+    backlog: Backlog = Backlog()
+    files: int = 0
+    kept: int = 0
+    problems: tuple[str, ...] = ()
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether it has work that the servers lack."""
+        return bool(self.backlog.changes or self.backlog.refused or self.files)
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether there is anything to send, resolve or look at."""
+        return bool(self.words)
+
+    @property
+    def words(self) -> list[str]:
+        """What it holds, as phrases."""
+        words = backlog_words(self.backlog)
+        if self.files and not self.backlog.changes:
+            words.append(_count(self.files, "unsent file"))
+        if self.kept:
+            words.append(f"{_count(self.kept, 'file')} kept in {ASIDE}/")
+        return [*words, *self.problems]
+
+    @property
+    def notice(self) -> str:
+        """What it holds, and the remedies."""
+        point, folder = shlex.quote(self.point), shlex.quote(str(self.folder))
+        remedies = []
+        if self.is_mounted and self.backlog.changes:
+            remedies.append(f"run `tidefs reconnect {point}`")
+        elif self.is_mounted and self.backlog.conflicts:
+            remedies.append(f"see `tidefs conflicts list {point}`")
+        elif not self.is_mounted and (any(self.backlog) or self.files):
+            options = f"--mode {'coda' if self.folder.name.endswith(ALONE) else 'afs'}"
+            if str(self.folder.parent) != os.path.realpath(default_folder()):
+                options += f" -o cache_dir={shlex.quote(str(self.folder.parent))}"
+            remedies.append(f"mount the same file system there with {options}")
+        if self.has_unsent or self.kept or self.problems:
+            remedies.append(f"export the files with `tidefs salvage {folder} DESTINATION`")
+        whose = "the mount" if self.is_mounted else "an earlier mount"
+        return f"{whose} on {self.point} has {', '.join(self.words)}: {', or '.join(remedies)}"
+
+
+def backlog_words(backlog: Backlog) -> list[str]:
+    """A phrase for each count that is not zero."""
+    counts = {
+        "unsent change": backlog.changes,
+        "unresolved conflict": backlog.conflicts - backlog.refused,
+        "refused change": backlog.refused,
+    }
+    return [_count(number, noun) for noun, number in counts.items() if number]
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+def survey(folders: Iterable[Path] | None = None, *, reads_mounted: bool = False) -> list[Cache]:
+    """The caches in ``folders``; None: all of this user. The counts of a mounted cache are zero
+    without ``reads_mounted``: to ask its mount is faster than to read its journal."""
+    locked = _locked_inodes()
+    caches = [_identify(one, locked) for one in (all_folders() if folders is None else folders)]
+    return [
+        one if (one.is_mounted and not reads_mounted) or _ended_clean(one.folder) else _read(one)
+        for one in caches
+    ]
+
+
+def _identify(folder: Path, locked: set[int]) -> Cache:
+    point = remembered_in(folder).point or unquote(folder.name.removesuffix(ALONE))
+    cluster, is_locked = "", False
+    with suppress(OSError):
+        cluster = (folder / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
+    with suppress(OSError):
+        is_locked = (folder / LOCK).stat().st_ino in locked
+    return Cache(folder, point, cluster, is_locked and mount_at(point) is not None)
+
+
+def _locked_inodes() -> set[int]:
+    """The inode numbers in /proc/locks (proc(5)). To probe a lock would fail a starting mount."""
+    try:
+        words = Path("/proc/locks").read_text().split()
+    except OSError:
+        return set()
+    return {int(word.rpartition(":")[2]) for word in words if word.count(":") == 2}
+
+
+def _ended_clean(folder: Path) -> bool:
+    """Whether the last mount left nothing, so that the journal need not be read."""
+    before = remembered_in(folder)
+    if (before.kept_changes, before.conflicts) != (0, 0):
+        return False
+    patterns = (f"{ASIDE}/*", "c/kept.*", "c/open.*")
+    return not any(next(folder.glob(pattern), None) for pattern in patterns)
+
+
+def _read(cache: Cache) -> Cache:
+    contents = CacheContents(cache.folder)
+    kept = sum(one.origin is Origin.ASIDE for one in contents.files)
+    files = len({one.inode for one in contents.files if one.origin is not Origin.ASIDE})
+    problems = tuple(contents.problems)
+    return cache._replace(backlog=contents.backlog, files=files, kept=kept, problems=problems)

@@ -1,0 +1,153 @@
+"""Tells the user of conflicts and refused changes: in the log, and by ``-o on_conflict=``."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+
+import trio
+
+from ..coda.disconnected.conflicts import Conflict
+from ..coda.disconnected.connectivity import Order
+from ..coda.disconnected.local import Local
+from ..coda.disconnected.salvage import is_refusal
+from ..wholefile.cache_dir import all_folders
+from .caches import Cache, survey
+
+log = logging.getLogger(__name__)
+
+PAUSE_S = 1
+"""Conflicts are collected for so long before the command runs."""
+PAUSE_MAX_S = 60
+"""The pause doubles up to this while conflicts keep coming."""
+TIMEOUT_S = 60
+KILL_TIMEOUT_S = 1
+SURVEY_TIMEOUT_S = 5
+PATHS_MAX = 1_000
+PATHS_MAX_BYTES = 64 * 1024
+"""Half of the smallest limit for the arguments and the environment (execve(2), "Limits on size of
+arguments and environment")."""
+
+LAUNCHER = ("/bin/sh", "-c", 'exec "$@"', "on_conflict")
+"""The parent of vfork(2) waits until the child has loaded its program, which may be in this mount.
+So the child loads a shell, which passes on its arguments without interpreting them."""
+
+
+class Notices:
+    """The notices of one mount. At most one command runs at a time."""
+
+    def __init__(self, point: str, root: int, command: Sequence[str]) -> None:
+        """``root``: the inode at the mount point. ``command``: empty if there is none."""
+        self._point = point
+        self._root = root
+        self._command = command
+        self._local: Local | None = None
+        self._pending: dict[int, None] = {}
+        """The numbers of the conflicts that the command has not been given yet."""
+        self._wake = trio.Event()
+
+    def watch(self, local: Local) -> None:
+        """Report the conflicts that are unresolved now, and all later ones."""
+        self._local = local
+        if local.log:
+            log.warning("unsent changes of an earlier mount: %d", len(local.log))
+        if local.order is not Order.NONE:
+            log.warning("%s, as ordered in an earlier mount", local.order.value)
+        local.conflicts.added = self._added
+        for number, conflict in local.conflicts.all():
+            self._added(number, conflict)
+
+    def _added(self, number: int, conflict: Conflict) -> None:
+        what = "change not sent" if is_refusal(conflict.kind) else "conflict"
+        path = self._path(conflict)
+        log.warning(
+            "%s (number %d, %s): %r: %s", what, number, conflict.kind, path, conflict.detail
+        )
+        if self._command:
+            self._pending[number] = None
+            self._wake.set()
+
+    def _path(self, conflict: Conflict) -> str:
+        """An absolute path, so that no name looks like an option."""
+        assert self._local is not None, "see watch"
+        root = self._local.tree.path(self._root).rstrip("/")
+        inside = f"{conflict.path}/".removeprefix(f"{root}/").strip("/")
+        return os.path.join(self._point, inside) if inside else self._point
+
+    async def run(self) -> None:
+        """Run the command for pending conflicts, until cancelled."""
+        while True:
+            await self._wake.wait()
+            pause_s = PAUSE_S
+            await trio.sleep(pause_s)
+            while self._pending:
+                if conflicts := self._take():
+                    await self._notify(conflicts)
+                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                await trio.sleep(pause_s)
+            self._wake = trio.Event()
+
+    def _take(self) -> list[Conflict]:
+        """The unresolved ones among the pending conflicts, as many as fit into one command."""
+        assert self._local is not None, "see watch"
+        taken: list[Conflict] = []
+        size_bytes = 0
+        for number in list(self._pending)[:PATHS_MAX]:
+            del self._pending[number]
+            if (conflict := self._local.conflicts.get(number)) is not None:
+                taken.append(conflict)
+                size_bytes += len(os.fsencode(self._path(conflict)))
+            if size_bytes >= PATHS_MAX_BYTES:
+                break
+        return taken
+
+    async def _notify(self, conflicts: Sequence[Conflict]) -> None:
+        paths = dict.fromkeys(map(self._path, conflicts))
+        environment = {
+            **os.environ,
+            "TIDEFS_MOUNT": self._point,
+            "TIDEFS_REFUSED": str(sum(is_refusal(one.kind) for one in conflicts)),
+        }
+        try:
+            failure = await _run([*LAUNCHER, *self._command, *paths], environment)
+        except (OSError, ValueError) as error:
+            failure = f"cannot be started: {error}"
+        if failure:
+            log.warning("the on_conflict command %s %s", self._command[0], failure)
+
+
+async def log_other_caches(own: str) -> None:
+    """Log what waits in the unmounted caches of this user, except for the directory ``own``."""
+
+    def others() -> Sequence[Cache]:
+        return survey(one for one in all_folders() if str(one) != own)
+
+    with trio.move_on_after(SURVEY_TIMEOUT_S):
+        for cache in await trio.to_thread.run_sync(others, abandon_on_cancel=True):
+            if cache.needs_attention:
+                log.warning("%s", cache.notice)
+
+
+async def _run(words: Sequence[str], environment: dict[str, str]) -> str:
+    """Run a command with the output of the mount; how it has failed, or the empty string."""
+    process = await trio.lowlevel.open_process(
+        words, stdin=subprocess.DEVNULL, cwd="/", env=environment, start_new_session=True
+    )
+    try:
+        with trio.move_on_after(TIMEOUT_S):
+            code = await process.wait()
+            if code < 0:
+                return f"was killed by signal {-code}"
+            return f"has failed with exit code {code}" if code else ""
+        return f"was killed after {TIMEOUT_S} s"
+    finally:
+        if process.returncode is None:
+            with suppress(OSError):
+                os.killpg(process.pid, signal.SIGKILL)
+            # The wait is limited: the process may be blocked in a call to this mount.
+            with trio.CancelScope(shield=True), trio.move_on_after(KILL_TIMEOUT_S):
+                await process.wait()

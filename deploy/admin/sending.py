@@ -1,0 +1,138 @@
+"""Makes a ``coda`` mount send its log now, and waits for that with progress messages."""
+
+from collections.abc import Callable
+
+import trio
+
+from ...client.coda.disconnected.connectivity import State
+from ...fs.errors import Code, TideError
+from ...fs.messages.mount import ConnectionStatus, FlushLog, GetConnection, ListSyncedOpen
+from ...fs.process.quantities import format_size
+from ..console import count, on_one_line, say
+from ..exits import Exit, Failure
+from .connection_words import waiting
+from .mount_client import MountClient
+
+POLL_S = 0.2
+REPORT_S = 2
+SILENT_S = 10
+"""So long a command waits for a server to answer."""
+BLOCKED_S = 30
+"""So long it waits while the mount reports an obstacle and no change leaves the log."""
+STALLED_S = 30
+"""After so long without progress and without a known obstacle it names the possible causes."""
+NAMES_SHOWN = 5
+
+
+async def send_all(mount: MountClient, report: Callable[[str], None] = say) -> ConnectionStatus:
+    """Return when the log is empty and the mount is connected, if only weakly.
+
+    Failure(UNREACHABLE) says why that does not happen.
+    """
+    status = await _flush(mount)
+    progress = _Progress(status, report)
+    while status.changes or status.state not in (State.CONNECTED.value, State.WEAK.value):
+        progress.check(mount.point, status)
+        await trio.sleep(POLL_S)
+        status = await _flush(mount)
+    return status
+
+
+async def _flush(mount: MountClient) -> ConnectionStatus:
+    try:
+        return await mount.ask(FlushLog())
+    except TideError as error:
+        if error.code is not Code.UNKNOWN_METHOD:
+            raise
+    return await mount.ask(GetConnection())  # release 0.2 sends each change after its delay
+
+
+class _Progress:
+    """Reports progress, and decides when to give up."""
+
+    def __init__(self, first: ConnectionStatus, report: Callable[[str], None]) -> None:
+        self._first = self._last = first
+        self._report = report
+        self._reported = ""
+        now = trio.current_time()
+        self._answered_at = self._advanced_at = self._unblocked_at = self._reported_at = now
+
+    def check(self, point: str, status: ConnectionStatus) -> None:
+        """Failure if it makes no sense to wait any longer."""
+        now = trio.current_time()
+        if status.state != State.DISCONNECTED.value:
+            self._answered_at = now
+        if status.changes < self._last.changes or status.sent > self._last.sent:
+            self._advanced_at = self._unblocked_at = now
+        if not status.obstacle:
+            self._unblocked_at = now
+        self._last = status
+        if now - self._answered_at > SILENT_S:
+            reason = f" ({status.trouble})" if status.trouble else ""
+            raise Failure(
+                Exit.UNREACHABLE,
+                f"{point}: no server answers{reason}; {waiting(status)}. The mount connects again"
+                " by itself as soon as one does",
+            )
+        if now - self._unblocked_at > BLOCKED_S:
+            raise Failure(
+                Exit.UNREACHABLE,
+                f"{point}: changes cannot be sent ({status.obstacle}); {waiting(status)}. The mount"
+                " keeps trying; `tidefs status` shows the servers, and `tidefs salvage` exports"
+                " the files",
+            )
+        text = self._text(status, is_stalled=now - self._advanced_at > STALLED_S)
+        if now - self._reported_at >= REPORT_S and text != self._reported:
+            self._reported, self._reported_at = text, now
+            self._report(f"{text} ...")
+
+    def _text(self, status: ConnectionStatus, *, is_stalled: bool) -> str:
+        changes = max(self._first.changes, status.changes)
+        size_bytes = max(self._first.changed_bytes, status.changed_bytes)
+        text = (
+            f"{status.state}, {status.changes:,} of {count(changes, 'change')} to send,"
+            f" {format_size(status.changed_bytes)} of {format_size(size_bytes)}"
+        )
+        if reason := status.obstacle or status.trouble:
+            return f"{text}; waiting: {reason}"
+        if is_stalled:
+            return (
+                f"{text}; no change has completed for {STALLED_S} s: a large file is being sent,"
+                " the servers are short of space, or another client holds a lease"
+            )
+        return text
+
+
+async def send_for_snapshot(mount: MountClient, directory: int) -> None:
+    """Return when the servers have all synced work of the mount below a directory, or Failure."""
+    try:
+        paths = (await mount.ask(ListSyncedOpen(directory))).paths
+    except TideError as error:
+        if error.code is not Code.UNKNOWN_METHOD:
+            raise
+        paths = []  # release 0.2 cannot tell
+    if paths:
+        names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
+        raise Failure(
+            Exit.BUSY,
+            f"the snapshot would lack what was synced to files that are still open: {names}"
+            f"{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o fsync=publish",
+        )
+    before = await mount.ask(GetConnection())
+    if not before.changes:
+        return
+    if before.state == State.DISCONNECTED.value:
+        raise Failure(
+            Exit.UNREACHABLE,
+            f"{mount.point} is disconnected, so the snapshot would lack"
+            f" {count(before.changes, 'unsent change')}: run `tidefs reconnect {mount.point}`"
+            " first",
+        )
+    refused = (await send_all(mount)).refused - before.refused
+    if refused > 0:
+        raise Failure(
+            Exit.WRONG,
+            f"the snapshot would lack {count(refused, 'change')} that the servers have just"
+            f" refused: see `tidefs conflicts list {mount.point}`, or repeat the command to take"
+            " the snapshot without them",
+        )

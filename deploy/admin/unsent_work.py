@@ -1,0 +1,55 @@
+"""The caches of this user with unsent work or conflicts, as commands show them."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from ...client.coda.disconnected.salvage import Backlog
+from ...client.fuse.mountinfo import mount_at
+from ...client.mount.caches import Cache, survey
+from ...client.wholefile.cache_dir import ALONE, all_folders
+from ..console import on_one_line
+from .mount_client import connection_of
+
+
+def caches(cache_folder: str | None = None) -> list[Cache]:
+    """All caches of this user. ``cache_folder``: one more directory to search."""
+    return [_with_counts(one) for one in survey(all_folders(cache_folder))]
+
+
+def _with_counts(cache: Cache) -> Cache:
+    """Ask the mount that uses a cache."""
+    is_coda = cache.is_mounted and cache.folder.name.endswith(ALONE)
+    mount = mount_at(cache.point) if is_coda else None
+    status = None if mount is None else connection_of(mount)
+    if status is None:
+        return cache
+    return cache._replace(backlog=Backlog(status.changes, status.conflicts, status.refused))
+
+
+def notices(found: Iterable[Cache], *, except_mounted: Iterable[str] = ()) -> list[str]:
+    """A line for each cache that needs attention. ``except_mounted``: the mount points that the
+    command reports by itself."""
+    told = set(except_mounted)
+    return [
+        on_one_line(one.notice)
+        for one in found
+        if one.needs_attention and not (one.is_mounted and one.point in told)
+    ]
+
+
+def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
+    """The caches that need attention."""
+    return [
+        {
+            "cache": str(one.folder),
+            "mount_point": one.point,
+            "cluster": one.cluster,
+            "mounted": one.is_mounted,
+            **one.backlog._asdict(),
+            "unsent_files": one.files,
+            "kept_files": one.kept,
+            "problems": list(one.problems),
+        }
+        for one in found
+        if one.needs_attention
+    ]

@@ -1,0 +1,130 @@
+"""``tidefs salvage``: find and export unsent work, without servers and without access."""
+
+import json
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from ...client.fuse import mountinfo
+from ...client.mount.caches import Cache, survey
+from ...client.wholefile.cache_dir import all_folders, folders_in, is_cache
+from ...fs.process.quantities import format_size
+from ..admin import unsent_work
+from ..admin.cache_export import FILES, LIST, Export
+from ..console import count, on_one_line, say, table
+from ..exits import Exit, Failure
+
+REPORT_S = 2
+
+
+@click.command()
+@click.argument("cache", metavar="[CACHE", required=False)
+@click.argument(
+    "destination", metavar="[DESTINATION]]", required=False, type=click.Path(path_type=Path)
+)
+@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
+    """List the caches that hold unsent work, or copy that work to DESTINATION.
+
+    CACHE is a mount point, the directory of a cache, or a directory that `-o cache_dir=` has named.
+    DESTINATION is a new or empty directory. It gets the unsent files under their paths in files/,
+    and a list of all changes in changes.txt.
+
+    No server and no access is needed. The cache may be in use or damaged, and is not changed.
+    Exit code 8: something could not be exported.
+    """
+    found = survey(None if cache is None else _folders(cache), reads_mounted=True)
+    found = [one for one in found if one.needs_attention]
+    if destination is None:
+        _print_list(found, as_json=as_json)
+        return
+    if not found:
+        raise Failure(Exit.WRONG, f"{cache} has no unsent work: nothing was exported")
+    if len(found) > 1:
+        names = ", ".join(on_one_line(str(one.folder)) for one in found)
+        raise Failure(Exit.USAGE, f"{cache} has several caches: name one of {names}")
+    _export(found[0], destination, as_json=as_json)
+
+
+def _folders(text: str) -> list[Path]:
+    """The caches that a user means. A mount point is not accessed: it may hang."""
+    point, mount = mountinfo.find(text)
+    if folders := [one.folder for one in survey(all_folders()) if one.point == point]:
+        return folders
+    if mount is None or not mount.ours:
+        folders = [Path(point)] if is_cache(Path(point)) else folders_in(Path(point))
+    if not folders:
+        raise Failure(
+            Exit.WRONG,
+            f"{text} is neither a readable cache nor the mount point of one: `tidefs salvage`"
+            " lists the caches of this user",
+        )
+    return folders
+
+
+def _print_list(found: list[Cache], *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps({"caches": unsent_work.as_json(found)}, indent=2))
+        return
+    if not found:
+        click.echo("no cache has unsent work, conflicts or kept files")
+        return
+    rows = [
+        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.words), str(one.folder)]
+        for one in found
+    ]
+    heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
+    click.echo("\n".join(table([heading, *([*map(on_one_line, row)] for row in rows)])))
+    click.echo("export one with: tidefs salvage CACHE DESTINATION")
+
+
+def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
+    try:
+        _prepare(cache, destination)
+        export = Export(cache.folder, destination, _progress())
+        export.run()
+    except OSError as error:
+        raise Failure(
+            Exit.LACKING, f"{destination}: {error.strerror}; choose another destination"
+        ) from None
+    if as_json:
+        told = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
+        click.echo(json.dumps({"cache": str(cache.folder), **told}, indent=2))
+    else:
+        click.echo(
+            f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
+            f" {click.format_filename(destination)}: see {FILES.decode()}/, and {LIST.decode()} for"
+            " all changes. The cache is unchanged"
+        )
+    if export.problems:
+        problems = "".join(f"\n  {on_one_line(one)}" for one in export.problems)
+        raise Failure(Exit.PARTLY, f"the export may be incomplete:{problems}")
+
+
+def _prepare(cache: Cache, destination: Path) -> None:
+    """Create the destination. Failure if to write there would change the cache or other files."""
+    real = Path(os.path.realpath(destination))
+    if real.is_relative_to(cache.folder) or (cache.is_mounted and real.is_relative_to(cache.point)):
+        raise Failure(
+            Exit.USAGE, f"{destination} is in the cache or its mount: choose another destination"
+        )
+    real.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if any(real.iterdir()):
+        raise Failure(Exit.WRONG, f"{destination} is not empty: name a new or empty directory")
+
+
+def _progress() -> Callable[[str], None]:
+    """A function that names the current file from time to time."""
+    reported_at, files = time.monotonic(), 0
+
+    def report(path: str) -> None:
+        nonlocal reported_at, files
+        files += 1
+        if time.monotonic() - reported_at >= REPORT_S:
+            reported_at = time.monotonic()
+            say(f"file {files:,}: {on_one_line(path)} ...")
+
+    return report

@@ -1,0 +1,82 @@
+"""A command waits for the log of a mount: real control handlers and reintegration, virtual time."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+from tidefs.client.client import Disconnection
+from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
+from tidefs.client.coda.disconnected.overview import Overview
+from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.mount.control import Control
+from tidefs.deploy.admin.sending import send_all
+from tidefs.deploy.exits import Exit, Failure
+from tidefs.fs.errors import Code, TideError
+from tidefs.tests.client.conftest import TrioClock
+from tidefs.tests.client.reintegration.conftest import laptops
+
+
+class Mount:
+    """The control socket of a laptop, without the socket."""
+
+    point = "/mnt"
+
+    def __init__(self, laptop):
+        overview = Overview(laptop.local, laptop.servers, TrioClock())
+        overview.obstacle = lambda: laptop.reintegration.failure
+        parts = laptop.local, laptop.servers, laptop.containers, laptop.reintegration
+        self.parts = Disconnection(*parts, hoard=None, overview=overview, guarded=None)
+        client = SimpleNamespace(disconnection=self.parts, meta=SimpleNamespace(relay=None))
+        self._control = Control(SimpleNamespace(own=client, disconnectable=client))
+
+    async def ask(self, request):
+        replies = []
+        later = self._control.handle(SimpleNamespace(request=request, reply=replies.append))
+        if later is not None:
+            await later
+        return replies[0]
+
+
+async def test_a_weak_link_sends_at_once_and_delays_later_changes_again(autojump_clock):
+    async with laptops("anna") as (anna,):
+        mount = Mount(anna)
+        await anna.tree()
+        mount.parts.order(Order.WEAK)
+        await anna.put("/first", b"1")
+        with trio.fail_after(AGEING_MS / 2_000):
+            status = await send_all(mount)
+        assert (status.state, status.changes) == (State.WEAK.value, 0)
+        await trio.sleep(2)
+        await anna.put("/second", b"2")
+        await trio.sleep(AGEING_MS / 2_000)
+        assert len(anna.local.log) == 2
+
+
+async def test_the_wait_ends_with_the_reason_when_sending_fails(autojump_clock, monkeypatch):
+    async def fail(*_):
+        raise TideError(Code.UNAVAILABLE, "no chunkserver is up")
+
+    async with laptops("anna") as (anna,):
+        mount, said = Mount(anna), []
+        await anna.leave()
+        await anna.put("/file", b"12345")
+        mount.parts.order(Order.NONE)
+        with monkeypatch.context() as patch:
+            patch.setattr(Batches, "send", fail)
+            with pytest.raises(Failure, match="no chunkserver is up") as failure:
+                await send_all(mount, said.append)
+        assert failure.value.exit_code == Exit.UNREACHABLE
+        assert "2 of 2 changes to send, 5 B of 5 B; waiting: " in said[-1]
+        assert (await send_all(mount)).obstacle == ""
+
+
+@pytest.mark.parametrize("order", [Order.DISCONNECT, Order.WEAK])
+async def test_an_order_survives_a_kill(autojump_clock, order):
+    async with laptops("anna") as (anna,):
+        await anna.tree()
+        Mount(anna).parts.order(order)
+        await anna.put("/file", b"1")
+        anna.kill()
+        await anna.start()
+        await trio.sleep(AGEING_MS / 2_000)
+        assert (anna.servers.state.value, len(anna.local.log)) == (order.value, 2)

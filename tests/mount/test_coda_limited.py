@@ -1,0 +1,89 @@
+"""A laptop with limited access sends its offline work after its session has ended."""
+
+import json
+import re
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.laptop import Laptop
+from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
+from tidefs.tests.released.source import LAST_RELEASE, unpack
+
+pytestmark = [pytest.mark.mount, needs_fuse]
+
+VOLUME = ("--volume", "projects")
+BOTH_SIDES = """
+echo laptop > both
+echo laptop > gone/file
+echo laptop > base.db
+echo laptop > base.db-wal
+echo saved > saved.new
+mv saved.new saved
+"""
+
+
+def offline_laptop(cluster, *limits):
+    """The directory in the office, a disconnected laptop that has cached it, and its source."""
+    cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
+    cluster.call("volume", "create", cluster.folder, "projects")
+    office = cluster.mount() / "projects"
+    if "--path" in limits:
+        office /= "part"
+    (office / "gone").mkdir(parents=True)
+    for name in ("shared", "theirs", "needless", "both", "base.db", "saved", "gone/file"):
+        (office / name).write_text(f"{name}\n")
+    for path in (office, *office.rglob("*")):
+        path.chmod(0o777 if path.is_dir() else 0o666)
+    laptop = Laptop(cluster.folder.parent, "laptop")
+    said = cluster.call("access", "add", cluster.folder, "laptop", *limits).stdout
+    source = re.search(r"tidefs mount (\S+)", said)[1]
+    laptop.mount(None, source, "--mode", "coda")
+    assert all(path.read_text() for path in laptop.point.rglob("*") if path.is_file())
+    cluster.call("disconnect", laptop.point)
+    return office, laptop, source.rpartition("@")[2]
+
+
+@pytest.mark.parametrize(
+    ("limits", "release"),
+    [
+        (VOLUME, None),
+        (("--path", "/projects/part"), None),
+        ((*VOLUME, "--user", USER.pw_name), None),
+        ((*VOLUME, "--user", USER.pw_name), LAST_RELEASE),
+    ],
+    ids=["volume", "path", "user", "released servers"],
+)
+def test_all_work_arrives_after_the_session_has_ended(stage, tidefs_command, limits, release):
+    cluster = LiveCluster(stage / "cluster", release and unpack(release, stage / "release"))
+    office, laptop, address = offline_laptop(cluster, *limits)
+    as_user(WORK + BOTH_SIDES, laptop.point)
+    tidefs_command("umount", laptop.point)
+    for name in ("both", "base.db"):
+        (office / name).write_text("office\n")
+    (office / "gone" / "file").unlink()
+    (office / "gone").rmdir()
+    laptop.mount(None, address, "--mode", "coda")
+
+    told = json.loads(tidefs_command("reconnect", laptop.point, "--json", check=False).stdout)
+    assert [one["detail"] for one in told["unresolved"] if one["kind"] == "refused"] == []
+    assert (office / "mine" / "link").read_text() == LARGE
+    assert (office / "shared").read_text() == "shared\nand mine\n"
+    assert (office / "saved").read_text() == "saved\n"
+    assert (office / "gone" / "file").read_text() == "laptop\n"
+    assert {path.read_text() for path in office.glob("both*")} == {"laptop\n", "office\n"}
+    assert {path.read_text() for path in office.glob("base*.db")} == {"laptop\n", "office\n"}
+    assert ((office / "renamed").exists(), (office / "needless").exists()) == (True, False)
+
+
+def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch):
+    _, laptop, address = offline_laptop(embedded, *VOLUME)
+    (laptop.point / "gone" / "file").write_text("a week of work")
+    embedded.call("umount", laptop.point)
+    embedded.call("access", "remove", embedded.folder, "laptop")
+    with pytest.raises(AssertionError, match=r"(?s)no access.*1 unsent change.*tidefs salvage"):
+        laptop.mount(None, address, "--mode", "coda")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(laptop.folder))
+    assert embedded.call("salvage", laptop.point, stage / "out").returncode == Exit.OK
+    assert (stage / "out" / "files" / "gone" / "file").read_text() == "a week of work"

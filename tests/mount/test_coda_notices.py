@@ -1,0 +1,167 @@
+"""Conflicts, refused changes and unsent work reach the user, on real mounts."""
+
+import json
+import os
+import signal
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.tests.conftest import call
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.waiting import wait_until
+
+pytestmark = [pytest.mark.mount, needs_fuse]
+
+CODA = ("--mode", "coda")
+AWKWARD = "-rf $(touch pwned);\n'x"
+
+
+def connection(point):
+    return json.loads(os.getxattr(point, "user.tidefs.stats"))["connection"]
+
+
+@pytest.fixture
+def office(embedded):
+    embedded.up("--chunkservers", 1)
+    return embedded.mount("office")
+
+
+def offline(cluster, *options):
+    point = cluster.mount("laptop", *CODA, *options)
+    assert all(path.read_bytes() for path in point.rglob("*") if path.is_file())
+    call("disconnect", point)
+    return point
+
+
+def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, stage):
+    call("volume", "create", embedded.folder, "small", "--quota", "1MiB")
+    point, large = offline(embedded), os.urandom(2 << 20)
+    (point / "small" / "thesis").write_bytes(large)
+    for _ in range(2):  # the second command finds nothing left to send
+        done = call("reconnect", point, check=False)
+        assert done.returncode == Exit.PARTLY
+        assert "/small/thesis" in done.stdout
+        assert "everything is sent" not in done.stdout
+    for said in (
+        call("stats", point).stdout,
+        call("status", embedded.folder).stdout,
+        call("umount", point).stderr,
+        call("status", embedded.folder).stdout,
+        call("mount", *CODA, embedded.folder, point).stdout,
+    ):
+        assert said.count("1 refused change") == 1
+    (log,) = embedded.folder.glob("mounts/*laptop.log")
+    assert f"'{point}/small/thesis'" in log.read_text()
+    call("salvage", point, stage / "out")
+    assert (stage / "out" / "files" / "small" / "thesis").read_bytes() == large
+
+
+def test_a_command_in_the_mount_reads_the_files_in_conflict(embedded, office, stage):
+    seen = stage / "seen"
+    (office / AWKWARD).write_text("base")
+    (office / "tell").write_text(f'#!/bin/sh\ncat "$@" >> {seen}\n')
+    (office / "tell").chmod(0o755)
+    option = f"-oon_conflict={stage}/laptop/tell"
+    point = offline(embedded, option)
+    (point / AWKWARD).write_text("laptop")
+    (office / AWKWARD).write_text("office")
+    assert "1 unresolved conflict" in call("reconnect", point).stdout
+    wait_until(lambda: seen.exists() and seen.read_text() == "office")
+    assert "1 conflict to resolve" in call("umount", point).stderr
+    embedded.mount("laptop", *CODA, option)
+    wait_until(lambda: seen.read_text() == "office" * 2)
+
+
+def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office, stage):
+    option = f"-ocache_dir={stage}/elsewhere"
+    point = offline(embedded, option)
+    (point / "notes").write_text("unsent")
+    call("umount", point)
+
+    other = stage / "other"
+    other.mkdir()
+    notice = f"an earlier mount on {point} has 2 unsent changes"
+    assert notice in call("mount", *CODA, embedded.folder, other).stdout
+    done = call("reconnect", other, check=False)
+    assert (done.returncode, notice in done.stdout) == (Exit.PARTLY, True)
+    assert notice in next(embedded.folder.glob("mounts/*other.log")).read_text()
+
+    said = call("mount", *CODA, option, embedded.folder, point).stdout
+    assert "disconnected, as `tidefs disconnect` has ordered" in said
+    assert f"the mount on {point} has 2 unsent changes" in call("reconnect", other).stdout
+    assert not (office / "notes").exists()
+    call("reconnect", point)
+    assert (office / "notes").read_text() == "unsent"
+    call("umount", point)
+    assert "ordered" not in call("mount", *CODA, option, embedded.folder, point).stdout
+    assert "no cache has unsent work" in call("salvage").stdout
+
+
+def test_an_order_is_cancelled_for_a_volume_that_is_not_cached(embedded, office):
+    point = offline(embedded)
+    call("umount", point)
+    call("volume", "create", embedded.folder, "new")
+    (office / "new" / "file").write_text("x")
+    embedded.mount("laptop", *CODA, "--volume", "new")
+    assert (point / "file").read_text() == "x"
+
+
+def test_a_snapshot_has_the_synced_work_or_is_refused(embedded, office):
+    point = offline(embedded)
+    (point / "new").mkdir()
+    (point / "new" / "file").write_text("today")
+    done = call("snapshot", "create", point, "early", check=False)
+    assert (done.returncode, "3 unsent changes" in done.stderr) == (Exit.UNREACHABLE, True)
+    call("disconnect", "--weak", point)
+    wait_until(lambda: connection(point)["state"] == "weakly connected")
+    call("snapshot", "create", point / "new", "weak")
+    assert (office / "new" / ".snapshots" / "weak" / "file").read_text() == "today"
+    assert connection(point)["order"] == "weakly connected"
+
+    call("reconnect", point)
+    wait_until(lambda: connection(point)["state"] == "connected")
+    with (point / "open").open("wb", buffering=0) as file:
+        file.write(b"synced")
+        os.fsync(file.fileno())
+        done = call("snapshot", "create", point, "early", check=False)
+        assert (done.returncode, f"{point}/open" in done.stderr) == (Exit.BUSY, True)
+        call("snapshot", "create", point / "new", "beside")
+    call("snapshot", "create", point, "all")
+    assert (office / ".snapshots" / "all" / "open").read_text() == "synced"
+    assert os.listdir(office / ".snapshots") == ["all"]
+
+
+def test_the_reason_shows_when_changes_cannot_be_sent(embedded, office):
+    point = offline(embedded)
+    (point / "large").write_bytes(os.urandom(1 << 20))
+    for pid in embedded.pids("chunkserver").values():
+        os.kill(pid, signal.SIGKILL)
+    done = call("reconnect", point, check=False)
+    assert (done.returncode, "changes cannot be sent (" in done.stderr) == (Exit.UNREACHABLE, True)
+    for command in (("stats", point), ("status", embedded.folder)):
+        assert "changes cannot be sent: " in call(*command, check=False).stdout
+    embedded.up()
+    call("reconnect", point)
+    assert (office / "large").stat().st_size == 1 << 20
+
+
+def test_the_last_release_is_killed_with_an_open_file(embedded, office, stage):
+    release, point = unpack(LAST_RELEASE, stage / "release"), stage / "laptop"
+    point.mkdir()
+    call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.folder, point, release=release)
+    os.listdir(point)
+    call("disconnect", point)
+    (point / "sent").write_text("by the new command")
+    assert "everything is sent" in call("reconnect", point).stdout
+    call("disconnect", point)
+    (point / "closed").write_text("closed")
+    descriptor = os.open(point / "open", os.O_CREAT | os.O_WRONLY)
+    os.write(descriptor, b"open")
+    (pid,) = (one["pid"] for one in embedded.status()["mounts"] if one["mount_point"] == str(point))
+    os.kill(pid, signal.SIGKILL)
+    with pytest.raises(OSError, match=r"not connected|connection abort"):
+        os.close(descriptor)
+    call("salvage", stage / "old", stage / "out")
+    found = {path.name: path.read_text() for path in (stage / "out" / "files").iterdir()}
+    assert found == {"closed": "closed", "open": "open"}
