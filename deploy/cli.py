@@ -56,6 +56,7 @@ COMMANDS = {
         ".commands.conflicts",
         "Show and resolve what was changed here and elsewhere at the same time",
     ),
+    "salvage": (".commands.salvage", "List and export unsent work, without servers or access"),
     "semantics": (
         ".commands.semantics",
         "Test what each consistency mode guarantees, on a running cluster",
