@@ -9,7 +9,7 @@ import os
 import socket
 import time
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ...client.fuse import mountinfo
 from ...fs.errors import Code, TideError
@@ -38,19 +38,18 @@ def mount_of(path: str) -> tuple[str, str]:
     return point, "/" + "/".join(reversed(inside))
 
 
-def is_disconnected(point: str) -> bool:
-    """Whether the mount at ``point`` is a disconnected ``coda`` mount."""
+def stats_of(point: str) -> dict[str, Any]:
+    """The statistics of the mount at ``point``; empty if it does not tell."""
     try:
-        stats = json.loads(os.getxattr(point, STATS))
+        return dict(json.loads(os.getxattr(point, STATS)))
     except OSError:
-        return False
-    return bool(stats.get("connection", {}).get("state") == "disconnected")
+        return {}
 
 
 def check_connected(path: Path) -> None:
     """Failure if the mount above a path is disconnected: it shows no trash and no snapshots."""
     point, _ = mount_of(str(path))
-    if is_disconnected(point):
+    if stats_of(point).get("connection", {}).get("state") == "disconnected":
         raise Failure(
             Exit.UNREACHABLE,
             f"{point} is disconnected, and only the servers have the trash and the snapshots:"

@@ -39,10 +39,10 @@ from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import SUPERUSER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
-from ..console import on_one_line, say
+from ..console import count, on_one_line
 from ..exits import Exit, Failure
 from . import snapshot_relay
-from .mount_call import call_mount, is_disconnected, mount_of
+from .mount_call import call_mount, mount_of, stats_of
 from .paths import ROOT, shown
 from .snapshot_lists import Listing, without_problem, without_space
 
@@ -124,6 +124,25 @@ def new_name() -> str:
     return time.strftime("%Y-%m-%dT%H.%M.%S")
 
 
+def _send_local_work(place: Place, point: str) -> None:
+    """Return when the servers have the synced work of a ``coda`` mount, or Failure."""
+    stats = stats_of(point)
+    if "connection" not in stats or not (stats["connection"]["changes"] or stats["open_files"]):
+        return
+    if place.mount is not None and place.mount.owner != os.geteuid():
+        if changes := stats["connection"]["changes"]:
+            raise Failure(
+                Exit.UNREACHABLE,
+                f"the snapshot would lack {count(changes, 'unsent change')} of {point}: user"
+                f" {place.mount.owner} must run `tidefs reconnect {point}` first",
+            )
+        return
+    from .mount_client import with_mount  # noqa: PLC0415 - slow to import
+    from .sending import send_for_snapshot  # noqa: PLC0415
+
+    with_mount(point, partial(send_for_snapshot, directory=place.inode))
+
+
 def create(place: Place, name: str) -> None:
     """Make a snapshot. It has all that programs on any mount were told is done.
 
@@ -132,8 +151,8 @@ def create(place: Place, name: str) -> None:
     The nonce makes one snapshot of both requests.
     """
     point = None if place.mount is None else mount_of(str(place.path))[0]
-    if point is not None and is_disconnected(point):
-        say(f"warning: {point} is disconnected, so its unsent changes are not included")
+    if point is not None:
+        _send_local_work(place, point)
     nonce = RealRandomness().bytes(NONCE_BYTES)
     request = CreateOwnSnapshot(place.inode, SUPERUSER, _encoded(name), nonce)
     if place.mount is not None and place.mount.owner == os.geteuid():
