@@ -104,7 +104,8 @@ class _Progress:
 
 
 async def send_for_snapshot(mount: MountClient, directory: int) -> None:
-    """Return when the servers have all synced work of the mount below a directory, or Failure."""
+    """Send the log of a mount that reaches its servers, or Failure. Warn of synced writes below a
+    directory that are not published."""
     try:
         paths = (await mount.ask(ListSyncedOpen(directory))).paths
     except TideError as error:
@@ -113,21 +114,13 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
         paths = []  # release 0.2 cannot tell
     if paths:
         names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
-        raise Failure(
-            Exit.BUSY,
-            f"the snapshot would lack what was synced to files that are still open: {names}"
-            f"{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o fsync=publish",
+        say(
+            f"warning: what was synced to files that are still open is not included: {names}"
+            f"{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o fsync=publish"
         )
     before = await mount.ask(GetConnection())
-    if not before.changes:
+    if not before.changes or before.state == State.DISCONNECTED.value:
         return
-    if before.state == State.DISCONNECTED.value:
-        raise Failure(
-            Exit.UNREACHABLE,
-            f"{mount.point} is disconnected, so the snapshot would lack"
-            f" {count(before.changes, 'unsent change')}: run `tidefs reconnect {mount.point}`"
-            " first",
-        )
     refused = (await send_all(mount)).refused - before.refused
     if refused > 0:
         raise Failure(

@@ -39,7 +39,7 @@ from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import SUPERUSER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
-from ..console import count, on_one_line
+from ..console import count, on_one_line, say
 from ..exits import Exit, Failure
 from . import snapshot_relay
 from .mount_call import call_mount, mount_of, stats_of
@@ -125,17 +125,22 @@ def new_name() -> str:
 
 
 def _send_local_work(place: Place, point: str) -> None:
-    """Return when the servers have the synced work of a ``coda`` mount, or Failure."""
+    """Send the synced work of a ``coda`` mount, or say what the snapshot will lack."""
     stats = stats_of(point)
-    if "connection" not in stats or not (stats["connection"]["changes"] or stats["open_files"]):
+    if "connection" not in stats:
+        return
+    changes = stats["connection"]["changes"]
+    if stats["connection"]["state"] == "disconnected":
+        say(f"warning: {point} is disconnected, so its unsent changes are not included")
         return
     if place.mount is not None and place.mount.owner != os.geteuid():
-        if changes := stats["connection"]["changes"]:
-            raise Failure(
-                Exit.UNREACHABLE,
-                f"the snapshot would lack {count(changes, 'unsent change')} of {point}: user"
-                f" {place.mount.owner} must run `tidefs reconnect {point}` first",
+        if changes:
+            say(
+                f"warning: {count(changes, 'unsent change')} of {point} will not be included: user"
+                f" {place.mount.owner} can send them with `tidefs reconnect {point}`"
             )
+        return
+    if not (changes or stats["open_files"]):
         return
     from .mount_client import with_mount  # noqa: PLC0415 - slow to import
     from .sending import send_for_snapshot  # noqa: PLC0415

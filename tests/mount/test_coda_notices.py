@@ -107,12 +107,11 @@ def test_an_order_is_cancelled_for_a_volume_that_is_not_cached(embedded, office)
     assert (point / "file").read_text() == "x"
 
 
-def test_a_snapshot_has_the_synced_work_or_is_refused(embedded, office):
+def test_a_snapshot_has_the_synced_work_or_a_warning(embedded, office):
     point = offline(embedded)
     (point / "new").mkdir()
     (point / "new" / "file").write_text("today")
-    done = call("snapshot", "create", point, "early", check=False)
-    assert (done.returncode, "3 unsent changes" in done.stderr) == (Exit.UNREACHABLE, True)
+    assert "unsent changes are not included" in call("snapshot", "create", point, "off").stderr
     call("disconnect", "--weak", point)
     wait_until(lambda: connection(point)["state"] == "weakly connected")
     call("snapshot", "create", point / "new", "weak")
@@ -124,12 +123,10 @@ def test_a_snapshot_has_the_synced_work_or_is_refused(embedded, office):
     with (point / "open").open("wb", buffering=0) as file:
         file.write(b"synced")
         os.fsync(file.fileno())
-        done = call("snapshot", "create", point, "early", check=False)
-        assert (done.returncode, f"{point}/open" in done.stderr) == (Exit.BUSY, True)
-        call("snapshot", "create", point / "new", "beside")
+        assert f"not included: {point}/open" in call("snapshot", "create", point, "early").stderr
+        assert "warning" not in call("snapshot", "create", point / "new", "beside").stderr
     call("snapshot", "create", point, "all")
     assert (office / ".snapshots" / "all" / "open").read_text() == "synced"
-    assert os.listdir(office / ".snapshots") == ["all"]
 
 
 def test_the_reason_shows_when_changes_cannot_be_sent(embedded, office):

@@ -271,10 +271,7 @@ def test_a_coda_mount_uses_trash_and_snapshots_and_goes_offline(make_cluster, st
     assert look(project) == seen
     refused = call("trash", "list", project, check=False)
     assert (refused.returncode, "is disconnected" in refused.stderr) == (Exit.UNREACHABLE, True)
-    call("snapshot", "create", point, "off")
-    (project / "unsent").touch()
-    refused = call("snapshot", "create", point, "later", check=False)
-    assert (refused.returncode, "1 unsent change" in refused.stderr) == (Exit.UNREACHABLE, True)
+    assert "unsent changes are not included" in call("snapshot", "create", point, "off").stderr
 
 
 @pytest.mark.parametrize("mode", ["strict", "uncached"])
