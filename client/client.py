@@ -14,6 +14,7 @@ from ..fs.discovery.members import Readdress
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, CONTAINERS_BYTES, FIRST_LINK_TIMEOUT_MS
 from ..fs.ports import Ports
+from .coda.contents.slow_uplink import watch_uplink
 from .coda.disconnected.connectivity import Order
 from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
@@ -177,7 +178,9 @@ async def open_client(
     if local is not None and servers is not None:
         overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
-    chunks = ChunkClient(ports, servers or meta, connections, identity.host)
+    chunks = ChunkClient(
+        ports, servers or meta, connections, identity.host, paces=mode.sessions or claims
+    )
     tasks.start_soon(chunks.run)
     environment = Environment(
         servers or meta,
@@ -212,6 +215,7 @@ async def open_client(
         tasks.start_soon(local.journal.run)
         tasks.start_soon(servers.run)
         tasks.start_soon(send)
+        tasks.start_soon(watch_uplink, servers, vfs.core.files, chunks)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
         guarded = Guarded(vfs, servers, containers, ports.disk, couriers.open)
         disconnection = Disconnection(local, servers, containers, sender, hoard, overview, guarded)

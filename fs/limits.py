@@ -120,6 +120,8 @@ REPORT_CHUNKS_PER_MESSAGE = 2_000  # some 10 ms of the leader
 HEARTBEAT_MS = 1_000
 CHUNKSERVER_DEAD_MS = 5_000
 TRASH_MS = 24 * 3_600_000  # what was deleted is kept
+UPLOAD_KEPT_MS = 24 * 3_600_000  # an interrupted upload can be resumed for so long
+UPLOADS_KEPT_MAX = 1_024  # for one machine
 GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
 
 # The operation log.

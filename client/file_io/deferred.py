@@ -103,6 +103,7 @@ class DeferredWrites:
         another place. ``stopped`` returns when nothing of the log is being sent any more."""
         if file.changes and not file.is_kept_elsewhere:
             file.is_kept_elsewhere = True
+            self._writer.stop_pushes(file)
             self._backend.nursery.start_soon(self._drop, file, stopped)
 
     async def _drop(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:

@@ -25,15 +25,17 @@ from .pending import Reservation, Written
 R = TypeVar("R", bound=Message)
 
 
-async def give_back(backend: Backend, handle: int) -> None:
+async def give_back(backend: Backend, handle: int, patience_ms: int = CALL_TIMEOUT_MS) -> None:
     """A reserved chunk will not be used. It must be deleted: it may have bytes, or get some late,
     that nobody may ever read, and the next client that writes there would get the same chunk."""
-    await send_quietly(backend, ReportFailure(handle, 0, []))
+    await send_quietly(backend, ReportFailure(handle, 0, []), patience_ms)
 
 
-async def send_quietly(backend: Backend, request: Request[R]) -> R | None:
+async def send_quietly(
+    backend: Backend, request: Request[R], patience_ms: int = CALL_TIMEOUT_MS
+) -> R | None:
     """Send a request after a failure, if a server answers soon; errors are ignored."""
-    with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True), suppress(TideError):
+    with trio.move_on_after(patience_ms / 1000, shield=True), suppress(TideError):
         return await backend.meta.call(request)
     return None
 

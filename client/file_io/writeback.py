@@ -17,8 +17,8 @@ No byte is ever in two pushes.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 import trio
 
@@ -36,6 +36,7 @@ from .push import Pusher
 from .sync import Syncer
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
+ABANDON_PATIENCE_MS = 1_000
 HANDLED_BY_FLUSH = frozenset({Code.LAYOUT_CHANGED, Code.SESSION_EXPIRED})
 """Not errors for an application: the bytes are still cached. A flush, which keeps pushes out, gets
 the present state of the file and writes them again."""
@@ -55,6 +56,8 @@ class Writer:
         self._syncer = Syncer(backend, self.pusher, claim)
         self.committer = Committer(backend, self.pusher)
         self._busy = 0  # pushes and commits in the background
+        self._pushes: dict[File, set[trio.CancelScope]] = {}
+        """Those in the background."""
         self._room = trio.lowlevel.ParkingLot()
         self._pinned_max_bytes = files.blocks.capacity_bytes * 3 // 4
 
@@ -95,9 +98,42 @@ class Writer:
         for begin, stop in split_range(start, end):
             file.changes.take(begin, stop)
             self._busy += 1
-            self._backend.nursery.start_soon(self._push_behind, file, begin, stop)
+            pushing = self._stoppable(file)
+            self._backend.nursery.start_soon(self._push_behind, file, begin, stop, pushing)
 
-    async def _push_behind(self, file: File, start: int, end: int) -> None:
+    def stop_pushes(self, file: File) -> None:
+        """Cancel the background pushes of a file whose changes will be dropped."""
+        for scope in self._pushes.get(file, ()):
+            scope.cancel()
+
+    def _stoppable(self, file: File) -> AbstractContextManager[None]:
+        """For background work that ``stop_pushes`` cancels, also before its task has started."""
+        scope = trio.CancelScope()
+        self._pushes.setdefault(file, set()).add(scope)
+
+        @contextmanager
+        def entered() -> Iterator[None]:
+            try:
+                with scope:
+                    yield
+            finally:
+                self._pushes[file].remove(scope)
+                if not self._pushes[file]:
+                    del self._pushes[file]
+
+        return entered()
+
+    async def _push_behind(
+        self, file: File, start: int, end: int, stoppable: AbstractContextManager[None]
+    ) -> None:
+        try:
+            with stoppable:
+                await self._push_and_commit(file, start, end)
+        finally:
+            self._busy -= 1
+            self._room.unpark_all()
+
+    async def _push_and_commit(self, file: File, start: int, end: int) -> None:
         try:
             await self._push(file, [(start, end)])
             if file.changes.pushed.bytes >= COMMIT_BEHIND_BYTES and not file.lock.locked():
@@ -109,9 +145,6 @@ class Writer:
         except TideError as error:
             if error.code not in HANDLED_BY_FLUSH:
                 file.failure = file.failure or error
-        finally:
-            self._busy -= 1
-            self._room.unpark_all()
 
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed bytes while the application writes more."""
@@ -141,7 +174,8 @@ class Writer:
 
     async def _flush_quietly(self, file: File) -> None:
         try:
-            await self._flush(file, sync=False)
+            with self._stoppable(file):
+                await self._flush(file, sync=False)
         except TideError as error:
             file.failure = file.failure or error
 
@@ -325,6 +359,14 @@ class Writer:
         be written and that was reported."""
         if await self._drop(file, start):
             await self.committer.invalidate_others(file)
+
+    async def abandon(self, file: File) -> None:
+        """Drop the uncommitted changes of a file that no other client has open, without waiting for
+        its pushes, and for the metaservers only briefly."""
+        self.stop_pushes(file)
+        async with file.lock, Quiesced(file):
+            await self.committer.give_up(file, patience_ms=ABANDON_PATIENCE_MS)
+        self._room.unpark_all()
 
     async def _drop(self, file: File, start: int) -> bool:
         """Whether other clients must drop cached bytes."""

@@ -19,6 +19,7 @@ from functools import partial
 from typing import TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from ...fs.codec import Buffer
 from ...fs.errors import TABLE, Code, TideError
@@ -59,6 +60,7 @@ from .direct_write import Failures, Replies, Serials
 from .future import Future, resolved
 from .interface import MetaServers, Rest
 from .local_chunks import LocalChunks
+from .pace import Pace
 
 log = logging.getLogger(__name__)
 
@@ -76,8 +78,19 @@ class ChunkClient:
     """Implements ``ChunkServers``."""
 
     def __init__(
-        self, ports: Ports, metaservers: MetaServers, connections: Connections, host: str
+        self,
+        ports: Ports,
+        metaservers: MetaServers,
+        connections: Connections,
+        host: str,
+        *,
+        paces: bool = False,
     ) -> None:
+        """``paces``: transfers with other machines follow the rate of the link (`pace.py`). That
+        splits writes, so it is for clients whose writes others see only after a Commit."""
+        self._paces = paces
+        self._uplinks: dict[int, Pace] = {}
+        self._downlinks: dict[int, Pace] = {}
         self._ports = ports
         self._metaservers = metaservers
         self._connections = connections
@@ -88,6 +101,20 @@ class ChunkClient:
         """By chunk, and whether it may be written."""
         self._local = LocalChunks(ports.disk)
         self._serials = Serials()
+
+    @property
+    def paced_bytes(self) -> int:
+        """How many bytes paced writes have delivered."""
+        return sum(pace.delivered_bytes for pace in self._uplinks.values())
+
+    def _pace(self, links: dict[int, Pace], replicas: Sequence[ServerPlace]) -> Pace | None:
+        """The pace of the link to the first of the replicas; None: that link is not paced."""
+        if not self._paces or not replicas or replicas[0].host == self._host:
+            return None
+        server = replicas[0].server
+        if server not in links:
+            links[server] = Pace(self._ports.clock)
+        return links[server]
 
     def learn(self, layout: Layout, *, write: bool) -> None:
         """Keep the capabilities in a layout. Those that are forgotten come with the next one."""
@@ -113,6 +140,21 @@ class ChunkClient:
     async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
         """Exactly ``length`` bytes; zeros behind the end of the chunk."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
+        pace = self._pace(self._downlinks, self._in_order(place))
+        if pace is None:
+            return await self._read(place, offset, length, READ_HEDGE_MS)
+        found: dict[int, Sequence[Buffer]] = {}
+
+        async def read(start: int, end: int) -> None:
+            hedge_ms = READ_HEDGE_MS + 2 * pace.latency_ms
+            found[start] = await self._read(place, offset + start, end - start, hedge_ms)
+
+        await pace.transfer(length, read)
+        return [buffer for start in sorted(found) for buffer in found[start]]
+
+    async def _read(
+        self, place: ChunkPlace, offset: int, length: int, hedge_ms: int
+    ) -> Sequence[Buffer]:
         capability = self._capability(place.handle)
         request = ReadChunk(place.handle, place.version, offset, length, capability)
 
@@ -132,9 +174,7 @@ class ChunkClient:
             return attempt
 
         try:
-            winner, data = await first_success(
-                [from_(replica) for replica in replicas], READ_HEDGE_MS
-            )
+            winner, data = await first_success([from_(replica) for replica in replicas], hedge_ms)
         except AllFailedError as all_failed:
             raise _read_failure(place, all_failed.errors) from None
         for slow in replicas[:winner]:
@@ -224,6 +264,40 @@ class ChunkClient:
         storage."""
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
+        pace = self._pace(self._uplinks, place.replicas)
+        if pace is None:
+            await self._write_once(place, offset, buffers, fence, sync, also)
+            return
+        length = sum(map(len, buffers))
+        is_split = False
+        created = trio.Event()
+
+        async def write(start: int, end: int) -> None:
+            nonlocal is_split
+            if end - start == length:
+                await self._write_once(place, offset, buffers, fence, sync, also)
+                return
+            is_split, target = True, place
+            if start and place.fresh:  # only the first piece may create the chunk
+                await created.wait()
+                target = replace(place, fresh=False)
+            piece = _cut(buffers, start, end)
+            await self._write_once(target, offset + start, piece, fence, False, ())
+            created.set()
+
+        await pace.transfer(length, write, splits=not also)
+        if sync and is_split:
+            await self.sync(place, place.version)
+
+    async def _write_once(
+        self,
+        place: ChunkPlace,
+        offset: int,
+        buffers: Sequence[Buffer],
+        fence: int,
+        sync: bool,
+        also: Sequence[tuple[int, int]],
+    ) -> None:
         self._serials.forget(place.handle)
         request, mutation = self._begin_write(place, offset, fence, sync, also, 0)
         await self._write(place, request, buffers, mutation, None)
@@ -543,6 +617,16 @@ class ChunkClient:
                 )
             except TideError as error:
                 failure = error
+
+
+def _cut(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:
+    """A range of the concatenated buffers, without a copy."""
+    found: list[Buffer] = []
+    for buffer in buffers:
+        if start < len(buffer) and end > 0:
+            found.append(memoryview(buffer)[max(start, 0) : end])
+        start, end = start - len(buffer), end - len(buffer)
+    return found
 
 
 def _exactly(length: int, data: memoryview) -> list[Buffer]:

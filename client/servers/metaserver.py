@@ -23,7 +23,7 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
 from ...fs.errors import Code, TideError
-from ...fs.limits import CALL_TIMEOUT_MS, FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
+from ...fs.limits import FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request
 from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
@@ -42,6 +42,9 @@ from .slot_table import PendingChange, SlotTable, session_expired
 log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Message)
+
+CLOSE_TIMEOUT_MS = 3_000
+"""An unmount waits this long for the end of its session, which otherwise expires."""
 
 
 class MetaClient:
@@ -119,7 +122,7 @@ class MetaClient:
         if link is not None:
             session = link.session.id
             try:
-                await link.peer.call(CloseSession(session), timeout_ms=CALL_TIMEOUT_MS)
+                await link.peer.call(CloseSession(session), timeout_ms=CLOSE_TIMEOUT_MS)
             except TideError as error:
                 log.warning("session %d was not closed, it will expire: %s", session, error)
         self._links.close()

@@ -70,6 +70,7 @@ class Container:
     __slots__ = (
         *("_room", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
         *("openings", "path", "size", "still", "verified", "version", "version_size", "when_gone"),
+        "_watchers",
     )
 
     def __init__(self, room: Room, inode: int, version: int, size: int, path: str) -> None:
@@ -95,6 +96,7 @@ class Container:
         self.when_gone: Callable[[FileShown], None] | None = None
         self.still = trio.Lock()
         """Held by a task during which the bytes must not change."""
+        self._watchers: tuple[Callable[[int, int], None], ...] = ()
 
     def __repr__(self) -> str:
         return f"Container({self.path}, {'changed' if self.changed else self.version})"
@@ -103,6 +105,18 @@ class Container:
     def is_whole(self) -> bool:
         """Whether it has no holes."""
         return self.data.bytes == self.size
+
+    def watch(self, watcher: Callable[[int, int], None]) -> None:
+        """Call ``watcher`` with the start and end of each range that is about to change."""
+        self._watchers += (watcher,)
+
+    def unwatch(self, watcher: Callable[[int, int], None]) -> None:
+        """Stop calling it."""
+        self._watchers = tuple(one for one in self._watchers if one != watcher)
+
+    def _before_change(self, start: int, end: int) -> None:
+        for watcher in self._watchers:
+            watcher(start, end)
 
     def read(self, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """The bytes, fewer at the end of the file; at once if they are in the page cache."""
@@ -123,6 +137,7 @@ class Container:
         """Store bytes that the file has there: this is no change."""
         end = offset + sum(map(len, buffers))
         file = self._opened()
+        self._before_change(offset, end)
         try:
             file.write(offset, buffers)
         except TideError as error:
@@ -189,6 +204,7 @@ class Container:
         if size == self.size:
             return
         if size < self.size:
+            self._before_change(size, self.size)
             self._room.takes(-self.data.remove(size, FOREVER))
         self._opened().truncate(size)
         self.size = size
@@ -196,6 +212,7 @@ class Container:
     def zero(self, start: int, end: int, now_ns: int) -> None:
         """An application makes a hole in the file."""
         self._room.admit(self, 0)
+        self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
             self._opened().write(begin, [bytes(stop - begin)])
         self._room.takes(-self.data.remove(start, end))

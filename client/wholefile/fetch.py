@@ -1,13 +1,19 @@
-"""Finds the container for an open(2), or fetches the file."""
+"""Finds the container for an open(2), or fetches the file.
+
+What an interrupted fetch has got stays in the cache, until its space is needed. The next fetch of
+the same version gets only the rest.
+"""
 
 from __future__ import annotations
 
 import math
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
 
 from ...fs.errors import Code, TideError
+from ..cache.intervals import Range
 from ..file_io.file import File
 from ..vfs.core import Core
 from .container import Container
@@ -32,6 +38,16 @@ class _Held:
         self._file.read_ended(self._holds)
 
 
+class _Download(NamedTuple):
+    """A container that is being fetched. ``identity``: data version, size and mtime of the file;
+    after a conflict an inode number stands for another file, whose versions count from 1 again.
+    ``sums``: see ``Transfers.fetch``."""
+
+    container: Container
+    identity: tuple[int, int, int]
+    sums: dict[Range, int]
+
+
 class Fetcher:
     """Gives containers that count as open already."""
 
@@ -45,6 +61,7 @@ class Fetcher:
         self._local = core.local
         self._under_way: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         """One lock for each inode that is being fetched."""
+        self._interrupted: dict[int, _Download] = {}
 
     def new(self, file: File) -> Container:
         """An empty container."""
@@ -123,11 +140,12 @@ class Fetcher:
         newest = self._containers.newest(file.inode)
         if newest is not None and newest.version == file.version:
             return None
-        container = self._containers.make(file.inode, file.version)
+        download = self._download(file)
+        container = download.container
         holds = attempt == FREE_ATTEMPTS
         try:
             with trio.move_on_after(HOLD_UP_MS / 1000 if holds else math.inf), _Held(file, holds):
-                checksum = await self._transfers.fetch(file, container)
+                checksum = await self._transfers.fetch(file, container, download.sums)
                 if not holds:  # else no client could change it, and one may be waiting
                     await self._promises.hold(file)
                 if file.version == container.version:
@@ -135,10 +153,35 @@ class Fetcher:
                     self._containers.prefer(container)
                     return container
         except BaseException:
-            self._containers.drop(container)
+            self._suspend(download)
             raise
         if attempt > FREE_ATTEMPTS:
             self._containers.use_once(container)
             return container
         self._containers.drop(container)
         return None
+
+    def _download(self, file: File) -> _Download:
+        """The interrupted download of the file's present version, or a new one."""
+        identity = file.version, file.server_size, file.server_mtime_ns
+        earlier = self._interrupted.pop(file.inode, None)
+        if earlier is not None:
+            earlier.container.when_gone = None
+            if earlier.identity == identity:
+                self._containers.enter(earlier.container)
+                return earlier
+            self._containers.drop(earlier.container)
+        return _Download(self._containers.make(file.inode, file.version), identity, {})
+
+    def _suspend(self, download: _Download) -> None:
+        container = download.container
+        if not download.sums:
+            self._containers.drop(container)
+            return
+
+        def evicted(_: object) -> None:
+            del self._interrupted[container.inode]
+
+        self._interrupted[container.inode] = download
+        container.when_gone = evicted
+        self._containers.shelve(container)

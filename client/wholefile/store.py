@@ -299,6 +299,13 @@ class Containers:
             self._idle.add(container)
             self.takes(0)
 
+    def shelve(self, container: Container) -> None:
+        """Close an incomplete container, and keep it until its space is needed."""
+        container.openings -= 1
+        container.close()
+        self._idle.add(container)
+        self.takes(0)
+
     def review(self, container: Container) -> None:
         """The file may not be pinned any more."""
         if not container.openings and container not in self._idle:

@@ -58,16 +58,16 @@ class Transfers:
 
     # --- here
 
-    async def fetch(self, file: File, container: Container) -> int:
+    async def fetch(self, file: File, container: Container, sums: dict[Range, int]) -> int:
         """Fetch a file into a container; the checksum. The caller must check that the file did not
-        change meanwhile."""
+        change meanwhile. ``sums`` has the checksum of each piece that the container has: an
+        interrupted fetch resumes when it is called again with the same ones."""
         size = file.server_size
         whole = [(0, size)]
         is_large = size > min(CHUNK_BYTES, SPARSE_MIN_BYTES)
         stored = await self.stored(file, size) if is_large else whole
         remaining = await self._receiver.fill(file, container, stored)
-        todo = pieces(remaining)
-        sums: list[int] = []
+        todo = [piece for piece in pieces(remaining) if piece not in sums]
         failures: list[TideError] = []
 
         async def work(left: Iterator[Range], others: trio.CancelScope) -> None:
@@ -75,7 +75,7 @@ class Transfers:
                 for start, end in left:
                     buffers = await self._reader.fetch(file, start, end)
                     container.put(start, buffers)
-                    sums.append(checksum_of(start, buffers))
+                    sums[start, end] = checksum_of(start, buffers)
             except TideError as error:
                 failures.append(error)
                 others.cancel()
@@ -88,7 +88,7 @@ class Transfers:
             raise failures[0]
         container.resize(size)
         if remaining == whole:
-            return sum(sums) % CHECKSUM_END
+            return sum(sums[piece] for piece in pieces(whole)) % CHECKSUM_END
         container.fill()
         return await checksum_read(container)
 
@@ -167,7 +167,7 @@ class Transfers:
 
     async def _publish_chunks(
         self, request: Publish, container: Container, session: int | None, sync: bool
-    ) -> tuple[Node, int]:
+    ) -> tuple[Node, int | None]:
         source, total = await self.stage(container, request.inode, sync=sync)
         try:
             request = msgspec.structs.replace(request, source=source.inode)
@@ -176,44 +176,63 @@ class Transfers:
             await self.drop(source)
         return reply, total
 
-    async def stage(self, container: Container, beside: int, *, sync: bool) -> tuple[File, int]:
+    async def stage(
+        self, container: Container, beside: int, *, sync: bool
+    ) -> tuple[File, int | None]:
         """Write the bytes of a container to a file without a name, which a Publish can name as its
         source. The caller must ``drop`` it. ``beside``: an inode in the same volume. Also the
-        checksum."""
-        known = self._attributes.peek(container.inode)  # the bytes count for the file's owner
-        uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
-        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
-        source = self._open_files.open_made(made.attributes)
+        checksum, if it is known."""
+        source, remaining = await self.begin(container, beside)
         try:
-            total = await self._write(container, source)
+            total = await self.write(container, source, remaining)
+            if remaining != [(0, container.size)]:
+                total = await checksum_read(container)
             await self._writer.flush(source, sync=sync)
         except BaseException:
             await self.drop(source)
             raise
         return source, total
 
-    async def _write(self, container: Container, source: File) -> int:
-        """Write all bytes, but leave holes for pieces of zeros; the checksum."""
-        todo, is_whole = pieces(list(container.data)), container.is_whole
-        remaining = IntervalSet(await self._sender.fill(container, source))
+    async def begin(self, container: Container, beside: int) -> tuple[File, list[Range]]:
+        """Create the staging file for a container. Also the ranges that remain to be written."""
+        known = self._attributes.peek(container.inode)  # the bytes count for the file's owner
+        uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
+        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
+        source = self._open_files.open_made(made.attributes)
+        try:
+            return source, list(IntervalSet(await self._sender.fill(container, source)))
+        except BaseException:
+            await self.drop(source)
+            raise
+
+    async def write(
+        self,
+        container: Container,
+        source: File,
+        ranges: list[Range],
+        overwrites: IntervalSet | None = None,
+    ) -> int:
+        """Write ranges to the staging file; the sum of their checksums. Pieces of zeros stay holes,
+        unless they intersect ``overwrites``, where the staging file has other bytes."""
         total = 0
-        for start, end in todo:
+        for start, end in pieces(ranges):
             piece = await exactly(container, start, end)
             total += checksum_of(start, [piece])
-            if piece == _ZEROS[: end - start]:
+            if piece == _ZEROS[: end - start] and not (
+                overwrites and overwrites.intersects(start, end)
+            ):
                 continue
-            for begin, stop in remaining.within(start, end):
-                if not self._writer.has_room(stop - begin):
-                    await self._writer.wait_room(stop - begin)
-                part = memoryview(piece)[begin - start : stop - start]
-                source.write(begin, part, self._backend.clock.wall_ns())
-                self._writer.written(source, begin)
-        return total % CHECKSUM_END if is_whole else await checksum_read(container)
+            if not self._writer.has_room(end - start):
+                await self._writer.wait_room(end - start)
+            source.write(start, piece, self._backend.clock.wall_ns())
+            self._writer.written(source, start)
+        return total % CHECKSUM_END
 
     async def drop(self, source: File) -> None:
-        """Drop the file without a name: it is empty now, or not needed."""
+        """Close the file without a name: it is empty now, or its upload has ended. This does not
+        wait for a link that is slow or cut."""
         with trio.CancelScope(shield=True):
             if source.modified or source.reserved:
-                await self._writer.give_up(source)
+                await self._writer.abandon(source)
         self._open_files.released(source)
         self._files.forget(source.inode)

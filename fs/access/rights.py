@@ -40,7 +40,7 @@ OF_ALL_CLIENTS = frozenset(
         *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
         *(meta.Commit, meta.CreateUnnamed, meta.Punch, meta.NoteReadings, meta.Publish),
-        *(modlog.BeginLog, modlog.Reintegrate),
+        *(modlog.BeginLog, modlog.Reintegrate, meta.KeepUpload, meta.DiscardUpload),
         *(trash.Restore, trash.RestoreEntries),
         *(locks.SetLock, locks.Unlock, locks.Withdraw, locks.GetSessionLocks, locks.TestLock),
         *(promises.Claim, promises.Confirm, promises.ClaimFree, promises.GetContents),

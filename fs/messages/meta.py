@@ -297,6 +297,25 @@ class Release(Request[Done]):
     inodes: list[int]
 
 
+@method(0x0A00)
+class KeepUpload(Request[Node]):
+    """Keep a staging file for UPLOAD_KEPT_MS from now, also when no session has it open.
+
+    INVALID unless the file has no name, and is open in this session or kept for this machine.
+    Afterwards it is open in this session. The list is only in the leader's memory. An empty file is
+    not kept, so the source of a Publish is deleted when it is closed.
+    """
+
+    inode: int
+
+
+@method(0x0A01)
+class DiscardUpload(Request[Done]):
+    """Stop keeping a staging file of this machine. Other inodes are ignored."""
+
+    inode: int
+
+
 @method(0x010B)
 class GetLayout(Request[Layout]):
     """The locations of the chunks ``first`` to ``first + count - 1`` of a file.

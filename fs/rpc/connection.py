@@ -18,6 +18,9 @@ is harmless. So is a reply that nobody waits for, because its call was cancelled
 answered before. Each side may have ``credits`` requests in flight. The caller keeps further
 requests waiting; the callee answers them BUSY. Both do the same while too many bytes are unsent.
 
+A client's timeouts follow progress: a call that waits behind a transfer gets its whole timeout
+again whenever that transfer advances (``progressed``).
+
 Notices have no number and no reply, and need no credit. A sender must not depend on whether a
 notice arrives once, twice or never. So notices are dropped while too many bytes are unsent.
 """
@@ -35,12 +38,13 @@ from ..errors import Code, TideError
 from ..limits import (
     BUSY_DELAY_MS,
     CREDITS_PER_CONNECTION,
+    KIB,
     NOTICE_BACKLOG_MAX_BYTES,
     SEND_BACKLOG_BUSY_BYTES,
     WAITING_CALLS_MAX,
 )
 from ..messages.base import METHODS, Message, Notice, Request, as_known, as_sent, reply_type
-from ..messages.hello import Hello, Welcome
+from ..messages.hello import CLIENT, Hello, Welcome
 from .frames import EMPTY, Frame, encode
 from .handshake import Identity, check_welcome, describe, shown, welcome
 
@@ -54,6 +58,8 @@ NO_NUMBER = 0
 
 DEADLINES_KEPT = 256
 """How many entries of the heap may belong to answered calls before they are removed."""
+
+BULK_BYTES = 64 * KIB
 
 DETAIL_MAX = 4_096
 """The longest detail of an error that is sent, and believed: it may be logged."""
@@ -110,6 +116,8 @@ class Call(msgspec.Struct, eq=False):
     is_alone: bool
     """No other call was in progress, and nothing was unsent."""
     frame: list[Buffer] | None = None
+    is_bulk: bool = False
+    """Its payload is large enough to delay later calls on a slow link."""
 
 
 class Connection:
@@ -129,6 +137,9 @@ class Connection:
         self.remote: Hello | Welcome | None = None
         self.name = address
         self.unsent_bytes = 0  # of ``out``
+        self.transferred = 0
+        """The last call with a large request or reply that was answered since ``progressed``."""
+        self.follows_progress = hello is not None and hello.role == CLIENT
         self._address = address
         self._hello = hello
         self._expected_role = expected_role
@@ -195,6 +206,8 @@ class Connection:
         deadline_ns = now_ns + timeout_ms * MS
         is_alone = not (self._flying or self._held or self.out)
         call = Call(number, request, timeout_ms, deadline_ns, sink, is_alone)
+        if payload:
+            call.is_bulk = sum(map(len, payload)) >= BULK_BYTES
         if is_alone or self._may_send():
             self._flying[number] = call
             self._put(frame)
@@ -296,11 +309,22 @@ class Connection:
             heapq.heappop(deadlines)
         return deadlines[0][0] if deadlines else None
 
+    def progressed(self, now_ns: int, after: int) -> None:
+        """Restart the timeouts of the calls behind the number ``after``. Later calls never extend
+        an earlier one, so a call that the other side does not answer still times out."""
+        self.transferred = 0
+        for call in (*self._flying.values(), *self._held.values()):
+            if call.number > after:
+                call.deadline_ns = now_ns + call.timeout_ms * MS
+
     def expire(self, now_ns: int) -> None:
         """Fail the calls whose deadline has passed."""
         while (deadline_ns := self.next_deadline()) is not None and deadline_ns <= now_ns:
             _, number = heapq.heappop(self._deadlines)
             call = self._flying.get(number) or self._held[number]
+            if call.deadline_ns > now_ns:
+                heapq.heappush(self._deadlines, (call.deadline_ns, number))
+                continue
             self.forget(call)
             call.sink(
                 TideError(
@@ -382,6 +406,8 @@ class Connection:
         call = self._flying.pop(number, None)
         if call is None:
             return
+        if self.follows_progress and (call.is_bulk or len(payload) >= BULK_BYTES):
+            self.transferred = number
         if self._held:
             self.release_held()
         outcome: object

@@ -38,6 +38,8 @@ R = TypeVar("R", bound=Message)
 
 READS_PER_PASS = 16
 """How often one pass receives before other tasks run."""
+SLOW_FRAME_MS = 250
+"""A frame that takes longer to arrive shows that the link delays replies, not the other side."""
 
 
 class Peer:
@@ -74,6 +76,7 @@ class Peer:
         self._send_bell = Doorbell()
         self._timer_bell = Doorbell()
         self._timer_ns: int | None = None
+        self._arriving_since_ns: int | None = None  # of the incomplete large frame
         self._once = once or Once(log)
 
     @property
@@ -370,11 +373,26 @@ class Peer:
                 self._serve(asked)
             if self.closed:
                 return False
+        if connection.follows_progress:
+            self._note_progress()
         if self._stream.speaker is STRANGER and self._reader.is_in_large_frame:
             # Its memory would be his for the price of a prefix.
             raise TideError(Code.MALFORMED, "a large frame of somebody without an identity")
         # A short read has emptied the socket; new data wakes the task again.
         return count == len(buffer)
+
+    def _note_progress(self) -> None:
+        """Bytes have arrived. A reply that has been arriving for long delays every other one."""
+        connection = self._connection
+        if connection.transferred:
+            self._arriving_since_ns = None
+            connection.progressed(self._clock.monotonic_ns(), connection.transferred)
+        if not self._reader.is_in_large_frame:
+            self._arriving_since_ns = None
+        elif self._arriving_since_ns is None:
+            self._arriving_since_ns = self._clock.monotonic_ns()
+        elif (now_ns := self._clock.monotonic_ns()) - self._arriving_since_ns > SLOW_FRAME_MS * MS:
+            connection.progressed(now_ns, 0)
 
     def _open(self) -> None:
         self._greeting = False

@@ -177,7 +177,7 @@ def _changes(request: Request[Any]) -> bool:
         return request.write
     if isinstance(request, locks.Unlock | locks.Withdraw):
         return False
-    if isinstance(request, OwnerChange):
+    if isinstance(request, OwnerChange | meta.KeepUpload):
         return True
     return isinstance(
         request, meta.Change | promises.Claim | promises.ClaimFree | meta.ReportFailure

@@ -53,6 +53,10 @@ class PathAuthorization:
         """TideError: the session has no path to an inode of the request."""
         if not self._applies or isinstance(request, _WITHOUT_PATH):
             return
+        if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_kept_for(
+            access.number, request.inode
+        ):
+            return  # the machine had the file in use when it asked first
         paths = PathRights(self._state, access)
         for inode in inodes_of(request):
             if (refusal := self._refusal(paths, access, session, inode)) is not None:

@@ -62,6 +62,12 @@ class Caller(NamedTuple):
     mutation: Mutation | None
 
 
+def _machine(caller: Caller) -> int:
+    """The number of the caller's access; 0 on a connection without identities."""
+    speaker = caller.peer.speaker
+    return 0 if speaker is None else speaker.number
+
+
 class Service:
     """One leader's answers."""
 
@@ -100,6 +106,8 @@ class Service:
             own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
             own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
             meta.Release: self._release,
+            meta.KeepUpload: self._keep_upload,
+            meta.DiscardUpload: self._discard_upload,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
             meta.GetSpace: lambda request, caller: Answer(space(leader, request)),
@@ -308,6 +316,15 @@ class Service:
     def _release(self, request: meta.Release, caller: Caller) -> Answer:
         closed = self._sessions.open_files.release(self._session(caller), request.inodes)
         self._sessions.orphans.reap(closed)
+        return Answer(Done())
+
+    def _keep_upload(self, request: meta.KeepUpload, caller: Caller) -> Answer:
+        session = self._session(caller)
+        self._sessions.orphans.keep_upload(_machine(caller), session, request.inode)
+        return Answer(meta.Node(self._state.attributes(request.inode)))
+
+    def _discard_upload(self, request: meta.DiscardUpload, caller: Caller) -> Answer:
+        self._sessions.orphans.discard_upload(_machine(caller), request.inode)
         return Answer(Done())
 
     def _get_layout(self, request: meta.GetLayout, caller: Caller) -> Answered:

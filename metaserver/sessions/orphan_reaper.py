@@ -2,6 +2,7 @@
 
 After a change of the leader nothing is deleted before it is known what is open. Only chunks that
 were cut off from long files, and what removed snapshots had, go at once: nobody has those open.
+The staging file of an interrupted upload stays for a limited time (`kept_uploads.py`).
 """
 
 import logging
@@ -14,6 +15,7 @@ from ...fs.errors import Code, TideError
 from ..replication.driver import Driver
 from ..state.entries import Reap
 from ..state.machine import State
+from .kept_uploads import KeptUploads
 from .open_files import OpenFiles
 from .promises import Promises
 
@@ -47,6 +49,7 @@ class OrphanReaper:
         self._waiting: dict[int, None] = {}
         """Inodes to delete, in the order in which they came."""
         self._work = trio.Event()
+        self._uploads = KeptUploads()
         self._swept = False
         self._orphaned_ns: int | None = None
 
@@ -60,13 +63,40 @@ class OrphanReaper:
         if not self._open_files.settled:
             return
         found = [
-            inode
-            for inode in inodes
-            if not self._open_files.is_open(inode) and self._state.is_orphan(inode)
+            inode for inode in inodes if not self._is_in_use(inode) and self._state.is_orphan(inode)
         ]
         if found:
             self._waiting |= dict.fromkeys(found)
             self._work.set()
+
+    def _is_in_use(self, inode: int) -> bool:
+        if self._open_files.is_open(inode):
+            return True
+        if self._uploads.machine_of(inode) is None:
+            return False
+        found = self._state.tables.inodes.get(inode)
+        if found is None or not found.size:  # it was published
+            self._uploads.discard(inode)
+            return False
+        return True
+
+    def is_kept_for(self, machine: int, inode: int) -> bool:
+        """Whether an inode is a kept staging file of a machine."""
+        return self._uploads.machine_of(inode) == machine
+
+    def keep_upload(self, machine: int, session: int, inode: int) -> None:
+        """See ``KeepUpload``."""
+        is_free = self._uploads.machine_of(inode) is None
+        is_new = is_free and self._open_files.is_open_in(session, inode)
+        if not (is_new or self.is_kept_for(machine, inode)) or not self._state.is_orphan(inode):
+            raise TideError(Code.INVALID, f"inode {inode} is no upload of this machine")
+        self._open_files.open(session, inode)
+        self.reap(self._uploads.keep(machine, inode, self._now_ns()))
+
+    def discard_upload(self, machine: int, inode: int) -> None:
+        """See ``DiscardUpload``."""
+        if self.is_kept_for(machine, inode):
+            self.reap(self._uploads.discard(inode))
 
     def wake(self) -> None:
         """There may be leftovers."""
@@ -92,6 +122,7 @@ class OrphanReaper:
         while True:
             with trio.move_on_after(LOOK_MS / 1000):
                 await self._work.wait()
+            self.reap(self._uploads.expire(self._now_ns()))
             self._work = trio.Event()
             while self._waiting or self._state.has_leftovers():
                 await self._reap_some()
@@ -102,7 +133,7 @@ class OrphanReaper:
         batch = list(islice(self._waiting, REAPED_AT_ONCE))
         for inode in batch:
             del self._waiting[inode]
-        unused = [inode for inode in batch if not self._open_files.is_open(inode)]
+        unused = [inode for inode in batch if not self._is_in_use(inode)]
         try:
             if unused or self._state.has_leftovers():
                 await self._driver.perform(Reap(unused))

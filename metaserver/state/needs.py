@@ -135,6 +135,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.GetExtents: _of_inode(Need.READ_OR_WRITE),
     meta.GetLayout: _get_layout,
     meta.Release: _nothing,
+    meta.KeepUpload: _of_inode(Need.OWN),
+    meta.DiscardUpload: _nothing,  # the leader knows whose upload it is
     meta.ReportFailure: _nothing,  # it shows a capability
     meta.GetStatus: _nothing,
     meta.Compound: _nothing,  # each step has its own, as each change of a Reintegrate

@@ -363,6 +363,8 @@ class FakeMeta:
             return self.content(request)
         if isinstance(request, GetContents):
             return self.contents(request)
+        if isinstance(request, meta.KeepUpload | meta.DiscardUpload):  # as in release 0.2
+            raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
         if isinstance(request, meta.CloseSession):
             cluster.metas.pop(request.session, None)
             return cluster.apply(EndSession(request.session, expired=False)), b""

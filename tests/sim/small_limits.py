@@ -30,6 +30,7 @@ def shrink() -> None:
     limits.DOWNGRADED_MIN = 2
     limits.EXTENT_CHUNKS_MAX = 2
     limits.READDIR_ENTRIES_MAX = 4
+    limits.UPLOAD_KEPT_MS = 30_000
     limits.APPEND_MAX_BYTES = 128
     limits.SNAPSHOT_PIECE_BYTES = 4 * KIB
     # To spare the simulator most of what only says that somebody lives, or who leads:

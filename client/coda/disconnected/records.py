@@ -24,6 +24,7 @@ that are empty in a client:
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
+| 0xea inode             | PartialUpload: what the servers have of an interrupted upload     |
 | 0xe4                   | the number of the next conflict                                   |
 | 0xe8                   | the value of the ``Order`` that a user has given, as text         |
 
@@ -53,6 +54,7 @@ XATTRS = b"X"
 FILE_SET = b"\xe0"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
+PARTIAL_UPLOAD = b"\xea"
 NEXT_CONFLICT = b"\xe4"
 ORDER = b"\xe8"
 
@@ -107,6 +109,16 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     sent_at: int = 0
     sent_bytes: int = 0
     sent_version: int = 0
+
+
+class PartialUpload(msgspec.Struct, array_like=True, frozen=True):
+    """A staging file on the servers. ``content``: data version, size and checksum of the container
+    of which it has the ranges ``done``."""
+
+    source: int
+    source_size: int
+    content: tuple[int, int, int]
+    done: list[tuple[int, int]]
 
 
 class HoardEntry(msgspec.Struct, array_like=True, frozen=True):

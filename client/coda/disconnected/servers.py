@@ -637,6 +637,13 @@ class DisconnectableServers:
         if scope.cancelled_caught:
             raise TideError(Code.NOT_CACHED, what)
 
+    def send_in_background(self) -> None:
+        """The link is too slow to wait for: the log of changes takes over what is being sent."""
+        if not self.emulates:
+            self._enter(State.REINTEGRATING)
+        for scope in self._publishing:
+            scope.cancel()
+
     def store(
         self,
         inode: int,

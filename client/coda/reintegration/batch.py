@@ -33,6 +33,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
     INLINE_MAX_BYTES,
+    KIB,
     MIB,
     REINTEGRATED_AT_ONCE_MAX,
     REINTEGRATED_BYTES_MAX,
@@ -60,7 +61,6 @@ from ...modlog.sender import BatchSender
 from ...vfs.core import Core
 from ...wholefile.container import Container, exactly
 from ...wholefile.store import Containers
-from ...wholefile.transfer import Transfers
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
 from ..disconnected.logged import (
@@ -71,18 +71,22 @@ from ..disconnected.logged import (
 )
 from ..disconnected.records import Base, LoggedChange, Sending, SentGroup
 from .attributes import at_version, may_still_write, with_old_bytes
-from .bases import LoggedBases
 from .claims import Claims
 from .group_outcome import note_applied
 from .questions import MISSED, Questions, each
 from .remote import UNREACHABLE
+from .resuming import ResumingTransfers, Uploader
+from .stride import Stride
 
 log = logging.getLogger(__name__)
 
 UPLOADS_AT_ONCE = 8
 UPLOADED_MAX_BYTES = 16 * MIB
-"""Bytes of large files for one batch. If the connection is lost before the batch is sent, they must
-be sent again."""
+"""Bytes of large files for one batch."""
+INLINE_FIRST_BYTES = 64 * KIB
+INLINE_MS = 1_000
+"""The bytes of small files in one batch may occupy the link for so long: keep-alives wait behind
+them."""
 
 Settle = Callable[[Mapping[int, Base | None]], None]
 """Called when the servers have all changes of inodes."""
@@ -129,6 +133,7 @@ class Batches:
         local: Local,
         numbers: Numbers,
         settle: Settle,
+        uploader: Uploader,
     ) -> None:
         """``core``: a client that speaks with the servers only."""
         self.limits: Limits | None = None
@@ -141,7 +146,10 @@ class Batches:
         self._journal = local.journal
         self._numbers = numbers
         self._settle = settle
-        self._transfers = Transfers(core, LoggedBases(local, numbers, containers))
+        self._transfers = ResumingTransfers(core, uploader)
+        self._stride = Stride(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
+        self._contents: dict[int, tuple[int, bytes]] = {}
+        """By change: the size of the version that the batch publishes, and a small one's bytes."""
         self._there = Questions(core.meta)
         self._seen: dict[int, Attributes] = {}
         """Each inode when it was compared."""
@@ -193,7 +201,7 @@ class Batches:
             container = unit[0].container
             if container is not None and _is_large(unit[0]):
                 uploaded_bytes += container.data.bytes
-            too_large = size_bytes > REINTEGRATED_BYTES_MAX or uploaded_bytes > UPLOADED_MAX_BYTES
+            too_large = size_bytes > self._stride.bytes or uploaded_bytes > UPLOADED_MAX_BYTES
             if units and (too_large or len(taken) + len(unit) > REINTEGRATED_AT_ONCE_MAX):
                 break
             units.append(unit)
@@ -227,7 +235,8 @@ class Batches:
         if change.is_unclear or number in self._alone or not isinstance(request, LOGGED):
             return None
         is_ordinary = self.limits is None or self.limits.is_ordinary(number, change)
-        if not is_ordinary or self._log.is_renamed(request):
+        file = request.inode if isinstance(request, Publish) else change.made
+        if not is_ordinary or self._log.is_renamed(request) or self._was_rewritten(file):
             return None
         if not isinstance(request, Publish):
             return [Item(number, change, request)]
@@ -244,6 +253,16 @@ class Batches:
                 if isinstance(other, SetAttributes):
                     unit.append(Item(later, following, other))
         return unit
+
+    def _was_rewritten(self, inode: int) -> bool:
+        """Whether a large file was written again during its upload. Each of its changes stands for
+        the newest bytes, and only changes that go alone skip bytes that were sent already."""
+        container = self._containers.newest(inode)
+        if container is None or container.data.end <= INLINE_MAX_BYTES:
+            return False
+        base = self._log.base(inode)
+        is_sent = base is not None and base.sent_version == container.version
+        return is_sent or len(self._log.trails.of(inode).stores) > 1
 
     async def _unchanged(self, units: list[Unit]) -> list[Unit]:
         """The first of these units, up to one that others have interfered with."""
@@ -341,24 +360,32 @@ class Batches:
     # --- bytes
 
     async def _upload(self, run: Sequence[Item], staged: dict[int, File]) -> None:
-        """Write the bytes of large files, each to a file without a name."""
+        """Write the bytes of large files, each to a file without a name, and read those of small
+        ones. Applications may change the files meanwhile."""
         made = {item.change.made for item in run} - {0}
+        self._contents.clear()
 
         async def upload(item: Item) -> None:
             container = item.container
             assert container is not None
-            beside = self._numbers.there(self._known_near(container.inode, made))
             try:
-                async with container.still:
-                    source, _ = await self._transfers.stage(container, beside, sync=True)
+                async with self._transfers.frozen(container) as view:
+                    content = b""
+                    if view.data.end > INLINE_MAX_BYTES:
+                        beside = self._numbers.there(self._known_near(container.inode, made))
+                        staged[item.number], _ = await self._transfers.stage(
+                            view, beside, sync=True
+                        )
+                    else:
+                        content = bytes(await exactly(view, 0, view.data.end))
+                    self._contents[item.number] = view.size, content
             except TideError as error:
                 if error.code in UNREACHABLE:
                     raise
                 self._alone.add(item.number)  # it says why
-            else:
-                staged[item.number] = source
 
-        await each(upload, [item for item in run if _is_large(item)], UPLOADS_AT_ONCE)
+        files = [item for item in run if item.container is not None]
+        await each(upload, sorted(files, key=_is_large), UPLOADS_AT_ONCE)
 
     # --- the batch
 
@@ -378,7 +405,8 @@ class Batches:
                     return
                 self._log.send(sending)
                 await self._journal.sync()
-                reply = await self._claims.send(request, payload)
+                with self._stride.step(sum(map(len, payload))):
+                    reply = await self._claims.send(request, payload)
         except TideError as error:
             if self._log.sending is None or error.code is Code.LAYOUT_CHANGED:  # it was not sent
                 self._log.sent()
@@ -454,14 +482,10 @@ class Batches:
     async def _with_bytes(
         self, item: Item, request: Publish, staged: Mapping[int, File], made: Mapping[int, int]
     ) -> tuple[Publish, bytes]:
-        container = item.container
-        assert container is not None
+        size, content = self._contents[item.number]
         base = 0 if request.inode in made else self._base_of(request.inode).data_version
-        request = replace(request, size=container.size, base=base)
-        if item.number in staged:
-            return replace(request, source=staged[item.number].inode), b""
-        async with container.still:
-            return request, bytes(await exactly(container, 0, container.data.end))
+        source = staged[item.number].inode if item.number in staged else 0
+        return replace(request, source=source, size=size, base=base), content
 
     def _base_of(self, inode: int) -> Attributes:
         base = self._log.base(inode)

@@ -29,15 +29,13 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ...vfs.core import Core
-from ...wholefile.container import Container, exactly, pieces
+from ...wholefile.container import Container
 from ...wholefile.store import Containers
-from ...wholefile.transfer import Transfers
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
 from ..disconnected.logged import Place, request_of
 from ..disconnected.records import LOCAL_VERSIONS, SentGroup
 from .attributes import may_still_write
-from .bases import LoggedBases
 from .batch import Batches
 from .claims import Claims
 from .files import copy_xattrs
@@ -46,6 +44,7 @@ from .owners import create_inode
 from .places import Places
 from .questions import each
 from .remote import Remote
+from .resuming import ResumingTransfers, Uploader
 from .upload import Uploads
 
 Found = dict[Place, Attributes | None]
@@ -75,6 +74,7 @@ class GroupSender:
         containers: Containers,
         local: Local,
         numbers: Numbers,
+        uploader: Uploader,
     ) -> None:
         self._core = core
         self._claims = claims
@@ -84,9 +84,9 @@ class GroupSender:
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._remote = Remote(core.meta, numbers)
-        bases = LoggedBases(local, numbers, containers)
-        self._uploads = Uploads(core, containers, local.log, bases)
-        self._transfers = Transfers(core, bases)
+        self._uploads = Uploads(core, containers, local.log, uploader)
+        self._uploader = uploader
+        self._transfers = ResumingTransfers(core, uploader)
 
     # --- comparing
 
@@ -153,37 +153,17 @@ class GroupSender:
 
     @asynccontextmanager
     async def copies(self, group: Group) -> AsyncIterator[dict[int, Container]]:
-        """Copies of the written files of a group, all of one instant: the caller has not yielded
-        since it has made the group. LAYOUT_CHANGED: one of the files is being published."""
+        """Frozen views of the written files of a group, all of one instant: the caller has not
+        yielded since it has made the group. LAYOUT_CHANGED: one of the files is being published."""
         inodes = [one for one in group.after.values() if one and self._is_written(one)]
         found = [one for one in map(self._containers.newest, inodes) if one is not None]
-        if any(one.still.locked() for one in found):
-            raise TideError(Code.LAYOUT_CHANGED, "a file of the group is busy")
-        copies: dict[int, Container] = {}
-        for container in found:
-            container.still.acquire_nowait()
-            self._containers.enter(container)
-        try:
-            try:
-                for container in found:
-                    copies[container.inode] = copy = self._containers.make(container.inode, 0)
-                    await self._copy(container, copy)
-            finally:
-                for container in found:
-                    container.still.release()
-                    self._containers.leave(container)
-            yield copies
-        finally:
-            for copy in copies.values():
-                self._containers.drop(copy)
-
-    async def _copy(self, container: Container, copy: Container) -> None:
-        is_sound = container.changed or container.verified
-        if not (is_sound or await self._containers.verify(container)):
-            raise TideError(Code.CORRUPT, "the bytes on this machine")
-        for start, end in pieces(list(container.data)):
-            copy.put(start, [await exactly(container, start, end)])
-        copy.resize(container.size)
+        async with self._uploader.frozen_together(found) as views:
+            for container in found:
+                async with container.still:
+                    is_sound = container.changed or container.verified
+                    if not (is_sound or await self._containers.verify(container)):
+                        raise TideError(Code.CORRUPT, "the bytes on this machine")
+            yield {view.inode: view for view in views}
 
     async def send(self, plan: Plan, copies: Mapping[int, Container]) -> bool:
         """Apply a group whose changes are handed out; whether the servers have accepted it.

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 import trio
@@ -44,7 +44,6 @@ from ..disconnected.records import Base, LoggedChange
 from ..disconnected.servers import DisconnectableServers
 from ..resolution.digests import complete_records
 from .attributes import with_old_bytes
-from .bases import LoggedBases
 from .batch import Batches
 from .claims import Claims
 from .git_refs import GitReferences
@@ -54,6 +53,7 @@ from .merge import Merger
 from .open_files import OpenFileReview
 from .plan import Planned, Planner
 from .questions import Questions
+from .resuming import Uploader
 from .unclear import was_carried_out
 from .upload import Uploads
 from .withdrawals import Withdrawals
@@ -85,6 +85,7 @@ class Reintegration:
         self._metadata = metadata
         self._host = host
         self._open_courier = open_courier
+        self._uploader = Uploader(local, servers, containers)
         self._sent = 0
         self._has_warned = False
         self._review = OpenFileReview(local, servers, containers)
@@ -113,6 +114,9 @@ class Reintegration:
             if not self._local.log:
                 self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
+                if self._servers.state is State.CONNECTED:
+                    with suppress(TideError):  # it is tried again
+                        await self._uploader.partial.discard_obsolete(self._servers)
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     await self._servers.changed.wait()
                 continue
@@ -144,7 +148,9 @@ class Reintegration:
 
     def _batches(self, core: Core, claims: Claims) -> Batches:
         numbers = self._servers.numbers
-        return Batches(core, claims, self._containers, self._local, numbers, self._settle)
+        return Batches(
+            core, claims, self._containers, self._local, numbers, self._settle, self._uploader
+        )
 
     async def _sends_in(self, session: int) -> None:
         """Remember the session before something is sent in it."""
@@ -187,13 +193,14 @@ class Reintegration:
         """Send all changes that are due."""
         local, numbers = self._local, self._servers.numbers
         batches = self._batches(core, claims)
-        bases = LoggedBases(local, numbers, self._containers)
-        uploads = Uploads(core, self._containers, local.log, bases)
+        uploads = Uploads(core, self._containers, local.log, self._uploader)
         merger = Merger(
             core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
         )
         questions, places, containers = Questions(core.meta), merger.places, self._containers
-        sender = GroupSender(core, claims, batches, places, containers, local, numbers)
+        sender = GroupSender(
+            core, claims, batches, places, containers, local, numbers, self._uploader
+        )
         withdrawals = Withdrawals(local, self._servers, containers, uploads, places, self._settle)
         git = GitReferences(core, self._servers, containers, local, places, sender)
         rules = GroupRules(local, numbers, questions, places, sender, withdrawals, git)
@@ -202,6 +209,7 @@ class Reintegration:
         log.info("%d changes are sent", len(local.log))
         while self._may_send():
             await self._sends_in(core.meta.session)
+            await self._uploader.partial.discard_obsolete(core.meta)
             if not local.log:
                 await self._review.run(questions, sender, rules)
                 if not local.log:

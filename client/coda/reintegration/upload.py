@@ -15,11 +15,10 @@ from ...cache.intervals import Range
 from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, checksum_of_all, exactly, pieces
-from ...wholefile.delta.bases import Bases
 from ...wholefile.store import Containers
-from ...wholefile.transfer import Transfers
 from ..disconnected.change_log import ChangeLog
 from .owners import create_inode
+from .resuming import ResumingTransfers, Uploader
 
 MERGED_MAX_BYTES = 4 * MIB
 """Larger files are not merged."""
@@ -47,11 +46,13 @@ class Merged(NamedTuple):
 class Uploads:
     """Sends containers of this machine's inodes, by a client of its own: ``core``."""
 
-    def __init__(self, core: Core, containers: Containers, log: ChangeLog, bases: Bases) -> None:
+    def __init__(
+        self, core: Core, containers: Containers, log: ChangeLog, uploader: Uploader
+    ) -> None:
         self._core = core
         self._containers = containers
         self._log = log
-        self._transfers = Transfers(core, bases)
+        self._transfers = ResumingTransfers(core, uploader)
         self._sent: dict[int, int] = {}
         """By inode, the data version, here, of the bytes that were sent with this change."""
 
@@ -64,9 +65,9 @@ class Uploads:
         return await self._containers.ancestor(inode, before)
 
     def version(self, inode: int) -> int:
-        """The data version, here, of the newest bytes; 0: there are none."""
-        container = self._containers.newest(inode)
-        return 0 if container is None else container.version
+        """The data version, here, of the bytes that were just sent, which need not be the newest
+        ones; 0: they were of a file that was still being written."""
+        return self._sent.get(inode, 0)
 
     def is_sent(self, inode: int) -> bool:
         """Whether the newest bytes were sent already."""
@@ -96,12 +97,14 @@ class Uploads:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed here")
         if not (container.verified or await self._containers.verify(container)):
             raise TideError(Code.CORRUPT, "the bytes on this machine")
-        async with container.still:
-            if not container.changed or container.mtime_ns is None:
-                container.mtime_ns = mtime_ns  # it may have been set after the last write
-            published = await self._publish(container, now)
-            if not container.changed:
-                self.was_sent(inode, container.version)
+        if not container.changed or container.mtime_ns is None:
+            container.mtime_ns = mtime_ns  # it may have been set after the last write
+        async with self._transfers.frozen(container) as view:
+            published = await self._publish(view, now)
+        if view.changed:
+            self._sent.pop(inode, None)
+        else:
+            self.was_sent(inode, view.version)
         return published
 
     async def _publish(self, container: Container, now: Attributes) -> Attributes:
@@ -153,15 +156,17 @@ class Uploads:
             return True
         file = self._core.files.get(there)
         try:
-            async with container.still:
-                for start, end in pieces(await self._either_stored(file, container)):
-                    ours = await exactly(container, start, end)
+            async with self._transfers.frozen(container) as view:
+                if view.size != size:
+                    return False
+                for start, end in pieces(await self._either_stored(file, view)):
+                    ours = await exactly(view, start, end)
                     if bytes(ours) != await self._theirs(file, there, start, end):
                         return False
                 if file.version != there.data_version:
                     raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
-                if not container.changed:
-                    self.was_sent(inode, container.version)
+                if not view.changed:
+                    self.was_sent(inode, view.version)
         except TideError as error:
             if error.code in _UNREADABLE:
                 return False

@@ -327,9 +327,9 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
         if why == "always changing":
             fetch = Transfers.fetch
 
-            async def overtaken(self, file, container):
+            async def overtaken(self, file, container, sums):
                 container.version -= 1
-                return await fetch(self, file, container)
+                return await fetch(self, file, container, sums)
 
             monkeypatch.setattr(Transfers, "fetch", overtaken)
         walked = await mount.hoard.walk()

@@ -463,3 +463,19 @@ def test_a_last_list_is_not_sent_while_it_is_empty():
     attributes = Attributes(*range(1, 15))
     assert len(as_sent(Layout(attributes, []))) == 2
     assert len(as_sent(Layout(attributes, [], [b"capability"]))) == 3
+
+
+def test_a_timeout_restarts_when_an_earlier_transfer_ends_and_not_for_a_later_one():
+    ends = Ends().flow()
+    before = ends.ask()
+    ends.ask(payload=[bytes(connection_module.BULK_BYTES)])
+    behind = ends.ask()
+    ends.flow()
+    ends.server.answer(ends.asked[1].number, Done())
+    ends.flow()
+    ends.client.progressed(900 * MS, ends.client.transferred)
+    assert ends.client.oldest_call == before.number
+    ends.client.expire(1_899 * MS)
+    assert ends.client.oldest_call == behind.number
+    ends.client.expire(1_900 * MS)
+    assert not ends.client.calling

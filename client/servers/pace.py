@@ -1,0 +1,125 @@
+"""Bounds the bytes in flight to or from one chunkserver by the measured rate of the link.
+
+On a slow link, everything in flight waits in one queue: in front of probes, keep-alives, and the
+requests whose timeouts are running. So the *window* is what the link delivers in the shortest
+measured round trip plus QUEUE_MS, and larger transfers are split into pieces. On a fast link the
+window exceeds every request after a few round trips, and nothing is split.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from ...fs.errors import TideError
+from ...fs.limits import KIB, MIB
+from ...fs.ports.clock import Clock
+
+PIECE_MIN_BYTES = 8 * KIB
+WINDOW_FIRST_BYTES = 32 * KIB
+WINDOW_MAX_BYTES = 64 * MIB
+PIECES_PER_WINDOW = 2
+QUEUE_MS = 150
+"""The delay that a transfer may add to other requests on the same link."""
+GROWTH = 3
+"""Each delivered byte widens the window by at most this many: a traffic shaper lets a short burst
+through at full speed."""
+IDLE_MS = 5_000
+"""After a pause of this length the rate is measured again, because the link may be another one."""
+NS_PER_MS = 1_000_000
+
+Move = Callable[[int, int], Awaitable[None]]
+"""Transfers the bytes from a start to an end."""
+
+
+class Pace:
+    """One direction of the link to one server. Transfers start in the order of their calls."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.delivered_bytes = 0
+        self.latency_ms = 0
+        """How long the last piece took."""
+        self._clock = clock
+        self._window_bytes = WINDOW_FIRST_BYTES
+        self._flying_bytes = 0
+        self._shortest_ns = 0
+        self._active_ns = 0
+        self._turn = trio.StrictFIFOLock()
+        self._landed = trio.lowlevel.ParkingLot()
+
+    async def transfer(self, length: int, move: Move, *, splits: bool = True) -> None:
+        """Transfer ``length`` bytes, in pieces if ``splits``. The first error cancels the rest."""
+        if not self._flying_bytes and self._since_ns(self._active_ns) > IDLE_MS * NS_PER_MS:
+            self._restart()
+        if (length <= self._piece_bytes or not splits) and self._may_pass(length):
+            self._flying_bytes += length
+            await self._fly(move, 0, length)
+            return
+        failures: list[TideError] = []
+
+        async def piece(start: int, end: int) -> None:
+            try:
+                await self._fly(move, start, end)
+            except TideError as error:
+                failures.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery, self._turn:
+            start = 0
+            while start < length:
+                end = min(length, start + self._piece_bytes) if splits else length
+                if self._has_space(end - start):
+                    self._flying_bytes += end - start
+                    nursery.start_soon(piece, start, end)
+                    start = end
+                else:
+                    await self._landed.park()
+        if failures:
+            raise failures[0]
+
+    @property
+    def _piece_bytes(self) -> int:
+        """A power of two, so that pieces are aligned with the checksum blocks of a chunk."""
+        share = self._window_bytes // PIECES_PER_WINDOW
+        return max(PIECE_MIN_BYTES, 1 << share.bit_length() >> 1)
+
+    def _may_pass(self, length: int) -> bool:
+        return not self._turn.locked() and self._has_space(length)
+
+    def _has_space(self, length: int) -> bool:
+        return not self._flying_bytes or self._flying_bytes + length <= self._window_bytes
+
+    async def _fly(self, move: Move, start: int, end: int) -> None:
+        """Transfer one piece, which counts as in flight already."""
+        began_ns, before_bytes = self._clock.monotonic_ns(), self.delivered_bytes
+        self._active_ns = began_ns
+        try:
+            await move(start, end)
+        except BaseException:
+            self._restart()
+            raise
+        else:
+            self.delivered_bytes += end - start
+            self._measured(end - start, self.delivered_bytes - before_bytes, began_ns)
+        finally:
+            self._flying_bytes -= end - start
+            self._landed.unpark_all()
+
+    def _measured(self, length: int, delivered_bytes: int, began_ns: int) -> None:
+        """A piece has arrived. With it, ``delivered_bytes`` have arrived since it was sent."""
+        took_ns = max(1, self._since_ns(began_ns))
+        self._active_ns = began_ns + took_ns
+        self.latency_ms = took_ns // NS_PER_MS
+        self._shortest_ns = min(self._shortest_ns or took_ns, took_ns)
+        fitting = delivered_bytes * (self._shortest_ns + QUEUE_MS * NS_PER_MS) // took_ns
+        if took_ns <= self._shortest_ns + QUEUE_MS * NS_PER_MS:
+            fitting = max(fitting, self._window_bytes)  # a small request says nothing of the rate
+        widest = min(self._window_bytes + GROWTH * length, WINDOW_MAX_BYTES)
+        self._window_bytes = max(PIECES_PER_WINDOW * PIECE_MIN_BYTES, min(fitting, widest))
+
+    def _restart(self) -> None:
+        self._window_bytes, self._shortest_ns = WINDOW_FIRST_BYTES, 0
+
+    def _since_ns(self, then_ns: int) -> int:
+        return self._clock.monotonic_ns() - then_ns

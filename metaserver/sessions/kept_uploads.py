@@ -1,0 +1,45 @@
+"""Staging files that outlive their sessions, so that uploads can resume. In the leader's memory."""
+
+from ...fs.limits import UPLOAD_KEPT_MS, UPLOADS_KEPT_MAX
+
+NS_PER_MS = 1_000_000
+
+
+class KeptUploads:
+    """By machine: the number of its access. Changes return the inodes that they release."""
+
+    def __init__(self) -> None:
+        self._machines: dict[int, int] = {}
+        """By inode."""
+        self._until_ns: dict[int, dict[int, int]] = {}
+        """By machine and inode, the earliest first."""
+
+    def machine_of(self, inode: int) -> int | None:
+        """For whom an inode is kept."""
+        return self._machines.get(inode)
+
+    def keep(self, machine: int, inode: int, now_ns: int) -> list[int]:
+        """Keep an inode from now on. A machine with too many loses its oldest one."""
+        self.discard(inode)
+        self._machines[inode] = machine
+        own = self._until_ns.setdefault(machine, {})
+        own[inode] = now_ns + UPLOAD_KEPT_MS * NS_PER_MS
+        return self.discard(next(iter(own))) if len(own) > UPLOADS_KEPT_MAX else []
+
+    def discard(self, inode: int) -> list[int]:
+        """Stop keeping an inode."""
+        machine = self._machines.pop(inode, None)
+        if machine is None:
+            return []
+        del self._until_ns[machine][inode]
+        if not self._until_ns[machine]:
+            del self._until_ns[machine]
+        return [inode]
+
+    def expire(self, now_ns: int) -> list[int]:
+        """Stop keeping the inodes whose time is over."""
+        expired: list[int] = []
+        for own in list(self._until_ns.values()):
+            while own and own[oldest := next(iter(own))] <= now_ns:
+                expired += self.discard(oldest)
+        return expired

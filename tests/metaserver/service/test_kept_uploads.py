@@ -1,0 +1,60 @@
+"""A staging file outlives its session, for the machine that has written it and for no other."""
+
+from tidefs.fs.errors import Code
+from tidefs.fs.limits import UPLOADS_KEPT_MAX
+from tidefs.fs.messages import meta
+from tidefs.fs.messages.access import Access
+from tidefs.metaserver.sessions.kept_uploads import KeptUploads
+from tidefs.tests.metaserver.live import Client
+from tidefs.tests.metaserver.service.test_path_authorization import (  # noqa: F401 - a fixture
+    ANNA,
+    error,
+    read,
+    tree,
+)
+from tidefs.tests.metaserver.service.test_requests import _gone
+from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+
+
+async def staged(client, directory):
+    made = await client.change(meta.CreateUnnamed(directory, 0o600, ANNA, ANNA, 0, False))
+    await client.change(meta.SetAttributes(made.attributes.inode, size=5))
+    return made.attributes.inode
+
+
+async def next_session(client):
+    await client.call(meta.CloseSession(client.session))
+    client = Client(client.server)
+    await client.open_session()
+    return client
+
+
+async def test_only_its_machine_gets_it_back(tree):  # noqa: F811
+    user = await tree.machine()
+    inode = await staged(user, tree.inner)
+    await user.call(meta.KeepUpload(inode))
+    user = await next_session(user)
+    other = await tree.machine(Access(22, "other", uid=ANNA, groups=[ANNA]))
+    assert await error(other, meta.KeepUpload(inode)) is Code.STALE_HANDLE
+    assert await error(tree.owner, meta.KeepUpload(inode)) is Code.INVALID
+    await other.call(meta.DiscardUpload(inode))
+    assert (await user.call(meta.KeepUpload(inode))).attributes.size == 5
+    assert await error(user, read(inode)) is None
+    await user.call(meta.Release([inode]))
+    await user.call(meta.DiscardUpload(inode))
+    await _gone(tree.owner, inode)
+
+
+async def test_a_file_that_a_session_only_claims_to_have_open_is_not_kept(tree):  # noqa: F811
+    inode = await staged(tree.owner, tree.beside)
+    limited = await tree.limited_to(tree.top)
+    await limited.resume([inode])
+    assert await error(limited, meta.KeepUpload(inode)) is Code.STALE_HANDLE
+
+
+def test_a_machine_with_too_many_loses_its_own_oldest():
+    uploads = KeptUploads()
+    uploads.keep(1, 5_000, 0)
+    lost = [uploads.keep(2, inode, 0) for inode in range(UPLOADS_KEPT_MAX + 1)]
+    assert lost == [[]] * UPLOADS_KEPT_MAX + [[0]]
+    assert uploads.machine_of(5_000) == 1
