@@ -33,10 +33,12 @@ from .wire import frames, split
 if TYPE_CHECKING:
     from tidefs.client.client import Client
     from tidefs.client.coda.disconnected.connectivity import State
+    from tidefs.fs.messages.access import Access
 
     from .admin import Admin
     from .callers import Caller
     from .client_host import ClientHost
+    from .user import MountRoot
 
 DRIFT_MAX = 0.49 / CLOCK_DRIFT_PARTS
 """Two clocks differ by a little less than the one part in CLOCK_DRIFT_PARTS that leases allow."""
@@ -87,6 +89,10 @@ class Cluster:
         """Those that work without servers, by host, in their newest life."""
         self.states: list[tuple[float, str, State]] = []
         """When which of them got into which state."""
+        self.accesses: dict[str, Access] = {}
+        """Of the hosts with limited access."""
+        self.mount_roots: dict[str, MountRoot] = {}
+        """Of the hosts that may mount only a part of the tree."""
         self.admin: Admin
         nursery.start_soon(self.postman.run_forever)
 

@@ -39,7 +39,9 @@ from .disconnection import note_states
 from .group_watch import GroupWatch
 from .kept_stores import Kept, KeptStores
 from .kernel_pages import paged
+from .limited_access import PlaceholderAuthority, identify_hosts
 from .trace import Trace
+from .user import MOUNT_ROOTS
 
 if TYPE_CHECKING:
     from .options import Options
@@ -74,7 +76,9 @@ async def build_cluster(
 
     cluster.admin = Admin(cluster, joining)
     for number in range(1, options.chunkservers + 1):
-        cluster.chunkservers.append(_chunkserver(cluster, number, lies))
+        cluster.chunkservers.append(_chunkserver(cluster, number, options, lies))
+    if options.limited_access:
+        identify_hosts(cluster, CLUSTER_ID)
     return cluster
 
 
@@ -84,7 +88,8 @@ def _metaserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -
     async def run(ports: Ports, server: Server) -> None:
         config = metaserver_config(options, server.place, cluster.places())
         stores = KeptStores(ports.disk, kept) if options.kept_state else MemoryStores(ports.disk)
-        await run_metaserver(config, ports, stores, pid=1, task_status=server)
+        authority = PlaceholderAuthority() if options.limited_access else None
+        await run_metaserver(config, ports, stores, authority, pid=1, task_status=server)
 
     return Server(cluster, f"m{number}", run, server=number, lie=lies.metaserver)
 
@@ -95,7 +100,7 @@ async def _format(member: Server, founders: list[ServerPlace] | None) -> None:
     await format_folder(member.disk, identity, "data", founders)
 
 
-def _chunkserver(cluster: Cluster, number: int, lies: Lies) -> Server:
+def _chunkserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -> Server:
     async def run(ports: Ports, server: Server) -> None:
         config = ChunkserverConfig(
             cluster=CLUSTER_ID,
@@ -104,6 +109,7 @@ def _chunkserver(cluster: Cluster, number: int, lies: Lies) -> Server:
             listen=server.place.addresses,
             metaservers=cluster.addresses(),
             host=server.host,
+            identity="simulated" if options.limited_access else "",
             journal_segment=Size(RECORD_MAX_BYTES + CHECKSUM_BLOCK_BYTES),
             scrub=Size(CHECKSUM_BLOCK_BYTES),
         )
@@ -170,6 +176,10 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             if client.disconnection is not None:
                 cluster.mounts[host] = client
                 note_states(cluster, host, client.disconnection)
+            if (root := cluster.mount_roots.get(host)) is not None:
+                MOUNT_ROOTS[client.vfs] = root
+                assert client.disconnection is not None
+                client.disconnection.local.tree.mount(root.inode)
             if lies.close_publishes_late:
                 _publish_late(client.vfs, nursery)
             with cluster.watch.locks.connected(

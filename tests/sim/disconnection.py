@@ -13,6 +13,7 @@ from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
+from .model import Path
 from .snapshot import Seen, Snapshot
 from .user import User, as_text
 
@@ -38,6 +39,7 @@ def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> No
     def noted(state: State, now_ns: int) -> None:
         enter(state, now_ns)
         cluster.states.append((trio.current_time(), host, state))
+        cluster.trace.note("state", f"{host} is {state.value}")
 
     cluster.states.append((trio.current_time(), host, connectivity.state))
     connectivity.enter = noted
@@ -110,18 +112,19 @@ async def check_agreement(cluster: Cluster) -> None:
     """All who are mounted see the same. After power failures some may have bytes in their cache
     that the chunkservers have lost, because nobody has synced them."""
     has_bytes = not cluster.conditions.power_was_lost
-    first: tuple[str, Snapshot] | None = None
+    firsts: dict[Path, tuple[str, Snapshot]] = {}
+    bases = sorted({root.path for root in cluster.mount_roots.values()}) or [()]
     for client in cluster.clients:
         if client.host not in cluster.mounts:
             continue
-        user = User(cluster.mounts[client.host].vfs, ())
-        snapshot = await _look_connected(cluster, client.host, user)
-        user.forget()
-        if first is None:
-            first = client.host, snapshot
-            continue
-        for wrong in _differences(first[1], snapshot, has_bytes=has_bytes):
-            raise ViolationError(f"{first[0]} and {client.host} see different things: {wrong}")
+        root = cluster.mount_roots.get(client.host)
+        for base in bases if root is None else [root.path]:
+            user = User(cluster.mounts[client.host].vfs, base)
+            snapshot = await _look_connected(cluster, client.host, user)
+            user.forget()
+            host, first = firsts.setdefault(base, (client.host, snapshot))
+            for wrong in _differences(first, snapshot, has_bytes=has_bytes):
+                raise ViolationError(f"{host} and {client.host} see different things: {wrong}")
 
 
 async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:

@@ -19,15 +19,18 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import trio
 from tidefs.fs.codec import Buffer, checksum
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.ports.network import Listener, Stream
+from tidefs.fs.ports.network import Listener, Speaker, Stream
 
 from .postman import Postman
 from .trace import Trace
+
+if TYPE_CHECKING:
+    from .slow_link import SlowLink
 
 SILENCE_S = 60.0
 """How long a connection attempt that nobody answers takes, if the caller is that patient."""
@@ -85,6 +88,10 @@ class SimulatedNetwork:
         """Told what each frame is that a host sends, as it is sent."""
         self.on_arrived: dict[str, Callable[[str], None]] = {}
         """Told what arrives at a host, as the trace tells it."""
+        self.slow_links: dict[str, SlowLink] = {}
+        """By the host that opens the connections."""
+        self.speaker_of: Callable[[str], Speaker | None] = lambda _host: None
+        """The identity that a host proves on its connections."""
         self._down: dict[str, bool] = {}
         self._held: dict[tuple[str, str], list[Packet] | None] = {}
         self._connections = 0
@@ -174,9 +181,12 @@ class HostNetwork:
         if listener is None:
             raise TideError(Code.DISCONNECTED, f"{address} refuses connections")
         number = network.next_connection()
-        near = SimulatedStream(network, self, f"{number}a", address)
-        far = SimulatedStream(network, listener.port, f"{number}b", f"tcp:{self.host}:{number}")
+        link = network.slow_links.get(self.host)
+        stream = partial(SimulatedStream, network) if link is None else link.stream
+        near = stream(self, f"{number}a", address)
+        far = stream(listener.port, f"{number}b", f"tcp:{self.host}:{number}")
         near.peer, far.peer = far, near
+        near.speaker, far.speaker = network.speaker_of(target), network.speaker_of(self.host)
         network.trace.note("net", f"{self.host}>{target} connected {number}")
         self.adopt(near)
         listener.port.adopt(far)
@@ -261,7 +271,7 @@ class SimulatedListener:
 class SimulatedStream:
     """One side of a connection."""
 
-    speaker = None
+    speaker: Speaker | None = None
     peer: "SimulatedStream"
 
     def __init__(

@@ -34,10 +34,24 @@ DISCONNECTED = ("cut_off", "kill_client", "die_writing")
 POWER_OF_CLIENTS = ("lose_power", "crash_client")
 """The same, where it is known what was not synced."""
 
+AUTHORS_IN = 0.5
+"""The share of runs in mode ``coda`` in which authors edit documents."""
+OFFLINE_FEATURES = {
+    "limited_access": 0.3,
+    "open_files": 0.6,
+    "backup_saves": 0.6,
+    "file_sets": 0.4,
+    "quotas": 0.3,
+    "several_volumes": 0.3,
+    "slow_link": 0.2,
+    "client_power_loss": 0.4,
+}
+"""The options of such a run, each with the share of runs that have it."""
+
 WORKERS = (
     *("callers", "lock_callers", "applications", "rivals", "lockers", "counters", "appenders"),
     *("name_witnesses", "byte_witnesses", "attribute_witnesses", "home_witnesses", "visitors"),
-    *("mappers", "travellers"),
+    *("mappers", "travellers", "authors"),
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
@@ -106,6 +120,30 @@ class Options:
     """Applications that change the same files, each on a mount that works without servers."""
     volumes: bool = False
     """Each application works in a volume of its own, and somebody keeps house."""
+    authors: int = 0
+    """Applications that edit the same documents, each on a mount in mode ``coda``."""
+    limited_access: bool = False
+    """Some clients may use only one volume or directory, or act only as one user."""
+    open_files: bool = False
+    """Authors keep files open, and at times locked, across a disconnection."""
+    backup_saves: bool = False
+    """Authors also save as vim does: rename to a backup, write a new file, remove the backup."""
+    file_sets: bool = False
+    """Authors also change databases: a main file with a companion."""
+    quotas: bool = False
+    """The authors' volumes are full at times."""
+    several_volumes: bool = False
+    """The documents are in two volumes."""
+    slow_link: bool = False
+    """The first author has an uplink of at most 1 Mbit/s."""
+    client_power_loss: bool = True
+    """False removes the faults in which a client loses power."""
+
+    @property
+    def active_faults(self) -> tuple[str, ...]:
+        """The faults that no option turns off."""
+        never = () if self.client_power_loss else POWER_OF_CLIENTS
+        return tuple(fault for fault in self.faults if fault not in never)
 
     @property
     def sharers(self) -> int:
@@ -127,7 +165,7 @@ class Options:
         mode, lost = mode_named(self.mode), {*LOCK_FAULTS, "isolate"}
         if mode.sessions:  # what it keeps on its disk comes back later
             lost |= {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
-        knows = self.mailers > 0 or self.travellers > 0
+        knows = self.mailers + self.travellers + self.authors > 0
         return mode.write_back and (knows or lost.isdisjoint(self.faults))
 
     @classmethod
@@ -257,6 +295,20 @@ class Options:
         if not options.travellers or chance.random() < 0.5:
             return options
         return replace(options, faults=(*options.faults, *POWER_OF_CLIENTS))
+
+    def with_offline_features(self, chance: random.Random) -> "Options":
+        """A mix of OFFLINE_FEATURES. Without authors only the access may be limited."""
+        features = {name: chance.random() < share for name, share in OFFLINE_FEATURES.items()}
+        if chance.random() >= AUTHORS_IN:
+            return replace(self, limited_access=features["limited_access"])
+        clients = chance.choice((1, 2, 2, 2, 3))
+        faults = [fault for fault in self.faults if fault not in POWER_OF_CLIENTS]
+        return replace(
+            self,
+            **dict.fromkeys(WORKERS, 0) | {"authors": clients} | features,
+            clients=clients,
+            faults=(*faults, *POWER_OF_CLIENTS),
+        )
 
     def with_mail(self, chance: random.Random) -> "Options":
         """Nothing else is done, but for sessions that come and go. No packet is lost: without a

@@ -19,6 +19,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.meta import MakeDirectory
 
+from .authors import Author
 from .callers import Caller, Metaservers, Places, prepare
 from .client_host import Application, ClientHost
 from .cluster import Cluster, Lies, Process
@@ -34,16 +35,19 @@ from .linearizability import Known, Operation, Verdict, check, explain
 from .lock_callers import LockCaller
 from .nemesis import Nemesis
 from .objects import tree
+from .offline_setup import OfflineSetup, slow_down
 from .options import Options
 from .passersby import Passerby
 from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
 from .taste import Taste
+from .timeline import Timeline
 from .trace import Trace
 from .travellers import Traveller
 from .updates import Updates
 from .user import User
+from .versions import Versions
 from .visitors import Ledger
 from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
 from .workload import Worker
@@ -108,6 +112,8 @@ class Scenario:
         for server in cluster.servers():
             server.start()
         clients = self._make_clients(cluster)
+        if self._options.slow_link:
+            slow_down(cluster, clients[0].host)
         self._make_applications(cluster.conditions, clients)
         self._make_sharers(cluster, clients)
         self._make_witnesses(cluster, clients)
@@ -175,7 +181,12 @@ class Scenario:
         travellers = [
             Traveller(cluster, number, updates) for number in range(self._options.travellers)
         ]
-        for several in (witnesses, visitors, mappers, travellers):
+        versions = Versions(Timeline(cluster.states))
+        authors = [
+            Author(cluster, number, self._options, versions)
+            for number in range(self._options.authors)
+        ]
+        for several in (witnesses, visitors, mappers, travellers, authors):
             for number, one in enumerate(several):
                 self._place(one, [clients[number % len(clients)]])
 
@@ -241,6 +252,8 @@ class Scenario:
         """Before anything goes wrong."""
 
         bases = sorted({application.worker.base for application in self._applications})
+        by_host = {one.host: app.worker.base for one in cluster.clients for app in one.applications}
+        offline = OfflineSetup(cluster, self._options, by_host)
 
         async def make_volumes(metaservers: Metaservers) -> None:
             for base in bases:
@@ -249,7 +262,7 @@ class Scenario:
             cluster.callers.append(keeper)
 
         async def make_folders(user: User) -> None:
-            for base in () if self._options.volumes else bases:
+            for base in () if self._options.volumes or offline.has_volumes else bases:
                 await user.mkdir(base, 0o755)
             for application in self._applications:
                 await application.worker.prepare(User(user.vfs, application.worker.base))
@@ -259,14 +272,19 @@ class Scenario:
 
         if self._options.volumes:
             await self._speak(cluster, "maker", make_volumes)
+        if offline.has_volumes:
+            await self._speak(cluster, "maker", offline.make_volumes)
         if self._applications:
             await self._visit(cluster, "first", make_folders)
+        if self._options.limited_access:
+            await self._speak(cluster, "owner", offline.limit_access)
         if self._options.callers or self._options.lock_callers:
             await self._speak(cluster, "zeroth", make_places)
 
     async def _work_under_faults(self, cluster: Cluster) -> Nemesis:
         options = self._options
-        nemesis = Nemesis(cluster, f"{self._seed} nemesis", options.faults, options.pause_max_s)
+        faults_seed = f"{self._seed} nemesis"
+        nemesis = Nemesis(cluster, faults_seed, options.active_faults, options.pause_max_s)
         with trio.move_on_after(SAFETY_MAX_S):
             async with trio.open_nursery() as faults:
                 faults.start_soon(nemesis.run_forever)
@@ -394,7 +412,7 @@ class Scenario:
             raise ViolationError("the final checks do not come to an end")
 
     def _check_disconnection(self, cluster: Cluster) -> None:
-        if not self._options.travellers:
+        if not (self._options.travellers or self._options.authors):
             check_no_conflicts(cluster)
         for application in self._applications:
             for _, node in application.worker.tree.paths():

@@ -50,7 +50,7 @@ others have removed while it was open here cannot be synced or closed without se
 known fault."""
 
 
-def _is_not_now(error: TideError) -> bool:
+def is_not_now(error: TideError) -> bool:
     """``DEVICE_ERROR``: the session has ended as above, and it had a turn to append."""
     is_lost_turn = error.code is Code.DEVICE_ERROR and "has expired" in error.detail
     return error.code in NOT_NOW or is_lost_turn
@@ -267,7 +267,7 @@ class Traveller(Sharer):
             try:
                 return await ask()
             except TideError as error:
-                if not _is_not_now(error):
+                if not is_not_now(error):
                     raise
                 self._cluster.trace.note("answer", f"{self.name} {error.code.name}")
                 raise NotNowError from error

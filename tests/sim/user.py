@@ -6,7 +6,7 @@ lookup counts so that it can forget inodes as the kernel does under memory press
 
 import os
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import trio
@@ -30,6 +30,16 @@ READ_MAX_BYTES = 1 << 20
 
 CALLER = Caller(uid=1000, gid=1000, pid=7, umask=0)
 
+
+class MountRoot(NamedTuple):
+    """The directory at the mount point, and its path in the whole tree."""
+
+    inode: int = ROOT
+    path: Path = ()
+
+
+MOUNT_ROOTS: WeakKeyDictionary[FileSystem, MountRoot] = WeakKeyDictionary()
+"""Those of the mounts that show only a part of the tree."""
 
 _CHANGED: WeakKeyDictionary[FileSystem, dict[int, trio.Lock]] = WeakKeyDictionary()
 
@@ -155,7 +165,8 @@ class User:
     def __init__(self, vfs: FileSystem, base: Path, *, only_reads: bool = False) -> None:
         self.vfs = vfs
         self._reading = os.O_RDONLY if only_reads else os.O_RDWR
-        self._base = base
+        self.root = MOUNT_ROOTS.get(vfs, MountRoot())
+        self._base = base[len(self.root.path) :]
         self._looked_up: dict[int, int] = {}
 
     # --- walking -------------------------------------------------------------------------------
@@ -166,7 +177,7 @@ class User:
 
     async def _walk(self, path: Path) -> Known:
         path = self._base + path
-        known = await settled(self.vfs.getattr(ROOT, None))
+        known = await settled(self.vfs.getattr(self.root.inode, None))
         for name in path:
             if known.attributes.kind is not Kind.DIRECTORY:
                 raise TideError(Code.NOT_A_DIRECTORY, repr(path))

@@ -33,6 +33,18 @@ def frames(packet: bytes) -> list[bytes]:
     return found
 
 
+def whole_frames_bytes(stream: bytearray) -> int:
+    """The length of the complete frames at the start of a stream."""
+    at = 0
+    while len(stream) - at >= PREFIX.size:
+        _, header_bytes, payload_bytes, _ = PREFIX.unpack_from(stream, at)
+        end = at + PREFIX.size + header_bytes + payload_bytes
+        if end > len(stream):
+            break
+        at = end
+    return at
+
+
 def _describe(header: list[object]) -> str:
     what = header[0]
     if what == REQUEST:

@@ -1,0 +1,56 @@
+"""Access control in the simulated cluster. TLS is left out: the host of a connection is its
+identity."""
+
+
+from tidefs.fs.access.authority_files import AuthorityFiles
+from tidefs.fs.ids import ROOT
+from tidefs.fs.messages.access import OWNER, Access, AddAccess
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
+from tidefs.fs.messages.meta import Lookup
+from tidefs.fs.ports.network import Speaker
+
+from .callers import Metaservers
+from .cluster import Cluster
+from .model import Path
+from .user import CALLER, MountRoot
+
+
+class PlaceholderAuthority(AuthorityFiles):
+    """No certificate is issued, and a real key would differ between two runs of a seed."""
+
+    def __init__(self) -> None:
+        """It has no disk."""
+
+    def text(self, path: str) -> str:
+        return path
+
+
+def identify_hosts(cluster: Cluster, cluster_id: str) -> None:
+    """From now on the servers know who is at the other end of each connection."""
+
+    def speaker(host: str) -> Speaker:
+        roles = ((METASERVER, cluster.metaservers), (CHUNKSERVER, cluster.chunkservers))
+        for role, servers in roles:
+            for server in servers:
+                if server.host == host:
+                    return Speaker(cluster_id, role, server.place.server)
+        access = cluster.accesses.get(host)
+        return Speaker(cluster_id, CLIENT, OWNER if access is None else access.number)
+
+    cluster.network.speaker_of = speaker
+
+
+async def limit(
+    cluster: Cluster, metaservers: Metaservers, host: str, base: Path, limits: str
+) -> None:
+    """Limit a host to the ``volume`` or ``directory`` at ``base``, or to one ``user``."""
+    number = 1 + len(cluster.accesses)
+    if limits == "user":
+        access = Access(number, host, uid=CALLER.uid, groups=[CALLER.gid])
+    else:
+        root = (await metaservers.call(Lookup(ROOT, base[0]))).attributes.inode
+        access = Access(number, host, volume=root if limits == "volume" else -root)
+        cluster.mount_roots[host] = MountRoot(root, base)
+    cluster.trace.note("fault", f"{host} is limited: {access}")
+    await metaservers.call(AddAccess(access))
+    cluster.accesses[host] = access
