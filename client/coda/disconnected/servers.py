@@ -196,6 +196,7 @@ class DisconnectableServers:
         self._nursery: trio.Nursery | None = None
         self._replies: list[tuple[Request[Any], Message]] = []
         """From which the tree has not learned yet."""
+        emulator.locks.begin(self._session, [])  # the mount may start offline
         emulator.locks.granted = self._granted_here
         remote.listen(self)
         remote.set_cut_off(self.state is State.DISCONNECTED)

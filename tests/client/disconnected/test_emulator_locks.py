@@ -8,6 +8,8 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.tests.client.disconnected.cut_link import ROOT, State, on_a_link
+from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.ports import SimulatedRandomness
 
 ALL = LockRange(True, 0, LOCK_END, 7)
 ANNE, BERT = 1, 2
@@ -50,6 +52,22 @@ async def test_a_lock_lasts_in_both_directions(autojump_clock, cluster, expires,
         await mount.unlock(handle, ANNE, 0, LOCK_END, flock=flock)
         assert cluster.content(inode) == b"last"
         assert await locks(other, elsewhere, ANNE, flock=flock)
+
+
+@pytest.mark.parametrize("flock", [False, True])
+async def test_a_mount_that_starts_offline_grants_locks(autojump_clock, cluster, flock):
+    disk = CrashDisk(SimulatedRandomness("the mount's disk"))
+    async with on_a_link(cluster, disk=disk) as mount:
+        inode = await mount.write_file(ROOT, b"file", b"data")
+        await mount.leave()
+    async with on_a_link(cluster, disk=disk, linked=False) as mount:
+        assert mount.servers.state is State.DISCONNECTED
+        handle = await opened(mount, inode)
+        assert await locks(mount, handle, ANNE, flock=flock)
+        assert not await locks(mount, handle, BERT, flock=flock)
+        await mount.come_back()
+        async with on_a_link(cluster) as other:
+            assert not await locks(other, await opened(other, inode), BERT, flock=flock)
 
 
 @pytest.mark.parametrize("expires", [False, True])
