@@ -16,6 +16,7 @@ from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.meta import RenameFlags
 
 from .cluster import Cluster
@@ -166,7 +167,8 @@ class Author(Sharer):
     # --- edits in place ------------------------------------------------------------------------
 
     async def _save_in_place(self) -> None:
-        await self._edit_in_place(self._choose(self._documents), Style.IN_PLACE)
+        document = self._choose([self._documents[0], *self._documents])
+        await self._edit_in_place(document, Style.IN_PLACE)
 
     async def _transact(self) -> None:
         """Connected clients take turns, as the locks of a database make them."""
@@ -204,7 +206,7 @@ class Author(Sharer):
         opened.files.append(file)
         if locks:
             opened.is_locked = True
-            whole = LockRange(start=0, end=2**63 - 1, exclusive=True, pid=1)
+            whole = LockRange(start=0, end=LOCK_END, exclusive=True, pid=1)
             await self._try("flock", partial(file.lock, 1, whole, wait=False, flock=True), opened)
         content = await self._read(opened, file)
         if not lineage(content):
@@ -282,7 +284,7 @@ class Author(Sharer):
         await self._replace(Style.BACKUP, self._write_anew)
 
     async def _replace(self, style: Style, save: Callable[[Path, Version], Awaitable[None]]) -> None:
-        document = self._choose(self._documents)
+        document = self._choose(self._documents[1:])  # the first one keeps its inode
         path, opened = self._paths[document], trio.current_time()
         seen = lineage(await self._read_document(document))
         if not seen:

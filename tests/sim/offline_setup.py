@@ -21,6 +21,8 @@ from .user import CALLER
 UPLINKS_BYTES_PER_S = (16_000, 16_000, 50_000, 125_000)
 QUOTAS_UNTIL_S = 70.0
 """The last quota is set about when the faults end, so reintegration meets it."""
+REPUBLISH_S = 10.0
+"""By then a connected mount has published what it kept because the volume was full."""
 
 
 class OfflineSetup:
@@ -79,6 +81,7 @@ class QuotaKeeper(Housekeeper):
             for volume in volumes:
                 await self._ask(metaservers, SetVolume(volume.root, _UNLIMITED))
             if trio.current_time() > QUOTAS_UNTIL_S:
+                await trio.sleep(REPUBLISH_S)
                 return
             await trio.sleep(self._random.uniform(0, 15))
             self.cluster.conditions.disk_was_full = True

@@ -301,13 +301,18 @@ class Options:
         features = {name: chance.random() < share for name, share in OFFLINE_FEATURES.items()}
         if chance.random() >= AUTHORS_IN:
             return replace(self, limited_access=features["limited_access"])
-        clients = chance.choice((1, 2, 2, 2, 3))
-        faults = [fault for fault in self.faults if fault not in POWER_OF_CLIENTS]
+        clients = chance.choice((1, 2, 2, 2, 2, 3))
+        # A chunkserver that loses power may lose the bytes of a file that was closed, not synced.
+        never = (*POWER_OF_CLIENTS, "crash_chunkserver", "crash_chunkservers")
+        faults = [fault for fault in self.faults if fault not in never]
         return replace(
             self,
             **dict.fromkeys(WORKERS, 0) | {"authors": clients} | features,
             clients=clients,
-            faults=(*faults, *POWER_OF_CLIENTS),
+            steps=chance.choice((30, 50)),
+            think_max_s=chance.choice((1.0, 2.0, 3.0)),
+            pause_max_s=chance.choice((4.0, 8.0, 15.0)),
+            faults=(*faults, *POWER_OF_CLIENTS, *["cut_off"] * len(faults)),
         )
 
     def with_mail(self, chance: random.Random) -> "Options":

@@ -258,7 +258,8 @@ class Versions:
         """Of two connected clients that save a file, the last one wins."""
         if winner.style in (Style.IN_PLACE, Style.DATABASE):
             states = self.timeline.states_in(winner.host, winner.opened, winner.closing)
-            return states == {State.CONNECTED} and self._arrives_during(loser, winner)
+            is_online = states.isdisjoint({None, State.DISCONNECTED})
+            return is_online and self._arrives_during(loser, winner)
         states = self.timeline.states_in(winner.host, winner.opened, winner.ended)
         if states == {State.CONNECTED}:
             return self._arrives_during(loser, winner)
