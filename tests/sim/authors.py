@@ -42,8 +42,10 @@ SHARED_DOCUMENTS = 3
 DATABASES = 2
 SIZES = (100, 3_000, 20_000, 40_000)
 """The last two need chunks."""
-LARGE_UPLOAD_S = 30
+LARGE_UPLOAD_S = 45
 """On a slow link one file takes this long: more than any fixed timeout of a request."""
+SENT_MAX_RATIO = 1.5
+"""After the last fault, the link carries that file at most so many times."""
 
 
 @dataclass
@@ -151,6 +153,10 @@ class Author(Sharer):
         causes = Causes(conditions.disk_was_full, conditions.was_behind)
         for wrong in self._versions.wrong(names, tree, kept, listed, causes):
             raise ViolationError(wrong)
+        for link in cluster.network.slow_links.values():
+            size, sent = len(link.up.watched), link.up.watched_bytes
+            if sent > SENT_MAX_RATIO * size and not conditions.disk_was_full:
+                raise ViolationError(f"{sent} bytes were sent for a file of {size} bytes")
 
     async def _step(self) -> None:
         for document, held in list(self._held.items()):
@@ -283,7 +289,9 @@ class Author(Sharer):
     async def _save_with_backup(self) -> None:
         await self._replace(Style.BACKUP, self._write_anew)
 
-    async def _replace(self, style: Style, save: Callable[[Path, Version], Awaitable[None]]) -> None:
+    async def _replace(
+        self, style: Style, save: Callable[[Path, Version], Awaitable[None]]
+    ) -> None:
         document = self._choose(self._documents[1:])  # the first one keeps its inode
         path, opened = self._paths[document], trio.current_time()
         seen = lineage(await self._read_document(document))
@@ -345,9 +353,11 @@ class Author(Sharer):
             return
         self._has_large_file = True
         edit = self._begin(f"large{self._number}", Style.IN_PLACE)
-        size = LARGE_UPLOAD_S * self._cluster.network.slow_links[self._host].up.bytes_per_s
+        uplink = self._cluster.network.slow_links[self._host].up
+        version = self._version(edit, LARGE_UPLOAD_S * uplink.bytes_per_s)
+        uplink.watched = version.content
         try:
-            await self._create((edit.document.encode(),), self._version(edit, size))
+            await self._create((edit.document.encode(),), version)
         except NotNowError:
             edit.ended = trio.current_time()
             raise
@@ -366,7 +376,10 @@ class Author(Sharer):
             await self._try("close", (await self._try(f"create {as_text(source)}", create)).close)
         else:
             await self._try(f"mkdir {as_text(source)}", partial(self.user.mkdir, source, 0o755))
-        calls = {"rename": partial(self.user.rename, flags=RenameFlags.NONE), "link": self.user.link}
+        calls = {
+            "rename": partial(self.user.rename, flags=RenameFlags.NONE),
+            "link": self.user.link,
+        }
         call = "rename" if kind == "directory" else self._random.choice(sorted(calls))
         text = f"{call} {as_text(source)} {as_text((*outside, name))}"
 

@@ -1,7 +1,6 @@
 """Access control in the simulated cluster. TLS is left out: the host of a connection is its
 identity."""
 
-
 from tidefs.fs.access.authority_files import AuthorityFiles
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.access import OWNER, Access, AddAccess

@@ -297,7 +297,9 @@ class Options:
         return replace(options, faults=(*options.faults, *POWER_OF_CLIENTS))
 
     def with_offline_features(self, chance: random.Random) -> "Options":
-        """A mix of OFFLINE_FEATURES. Without authors only the access may be limited."""
+        """In mode ``coda``, a mix of OFFLINE_FEATURES. Most of them need authors."""
+        if not mode_named(self.mode).disconnects:
+            return self
         features = {name: chance.random() < share for name, share in OFFLINE_FEATURES.items()}
         if chance.random() >= AUTHORS_IN:
             return replace(self, limited_access=features["limited_access"])

@@ -301,6 +301,8 @@ class Scenario:
     async def _majority_goes_on(self, cluster: Cluster, nemesis: Nemesis) -> None:
         """With one member less, if the options say so."""
         nemesis.heal()
+        for link in cluster.network.slow_links.values():
+            link.up.watched_bytes = 0  # a fault may cost a retransmission
         absent = None
         if self._options.one_stays_down and cluster.admin.can_spare_one:
             absent = self._chance.choice([one for one in cluster.metaservers if one.up])

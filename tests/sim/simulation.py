@@ -73,8 +73,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
     if how.mode:
         options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
-        if mode_named(how.mode).disconnects:
-            options = options.with_offline_features(random.Random(f"{seed} offline"))
+        options = options.with_offline_features(random.Random(f"{seed} offline"))
     else:
         options = Options.draw(chance, of_locks, of_mounts)
     if options.applications and not (how.mutation or mode_named(options.mode).disconnects):

@@ -26,6 +26,10 @@ class Direction:
 
     def __init__(self, network: SimulatedNetwork, bytes_per_s: int) -> None:
         self.bytes_per_s = bytes_per_s
+        self.watched = b""
+        """The content of a file whose upload is measured."""
+        self.watched_bytes = 0
+        """The size of all transmitted segments that are a part of ``watched``."""
         self._network = network
         self._turns: deque[SlowStream] = deque()
         self._is_busy = False
@@ -131,6 +135,8 @@ class SlowStream(SimulatedStream):
             self._after_data.pop(0)()
 
     def _send_segment(self, segment: bytes) -> None:
+        if segment in self._direction.watched:
+            self._direction.watched_bytes += len(segment)
         self._frames += segment
         end = whole_frames_bytes(self._frames)
         words = ",".join(self._network.split(bytes(self._frames[:end]))) or "part of a frame"

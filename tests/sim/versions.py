@@ -194,7 +194,7 @@ class Versions:
             edits = self._edits_of(document)
             is_excused = document in self._torn or any(map(self._may_vacate_name, edits))
             if not tree.get(path) and not is_excused:
-                yield f"{path} is {'empty' if path in tree else 'missing'}, though nobody removed it"
+                yield f"{path} is {'empty' if path in tree else 'missing'}: nobody removed it"
 
     def _may_vacate_name(self, edit: Edit) -> bool:
         """A save with a backup has no file under the name for a moment."""
