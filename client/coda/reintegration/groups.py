@@ -107,6 +107,8 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
         place = tree.place(change.made)
     elif isinstance(request, Link) and (base := log.base(request.inode)) is not None:
         place = base.parent, base.name
+    elif isinstance(request, Rename) and change.displaced and not _has_name(tree, change.target):
+        place = request.new_parent, request.new_name  # a later save has dropped its bytes
     if place is None or not tree.find(*place):
         return None
     if isinstance(request, Create) and place == (request.parent, request.name):
@@ -118,6 +120,11 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
     if any(map(log.is_renamed, requests)) or any(one.is_unclear for one in group.changes.values()):
         return None  # the rules for single changes have begun with it
     return group
+
+
+def _has_name(tree: Tree, inode: int) -> bool:
+    known = tree.inode(inode)
+    return known is not None and known.links > 0
 
 
 def is_simple(group: Group, tree: Tree) -> bool:

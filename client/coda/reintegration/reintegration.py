@@ -312,7 +312,8 @@ class Reintegration:
             )
             container = self._containers.newest(inode)
             if container is not None and not container.changed:
-                self._containers.settle(container, attributes.data_version, container.checksum)
+                version = container.version and attributes.data_version  # 0: refused bytes
+                self._containers.settle(container, version, container.checksum if version else None)
                 self._containers.review(container)
             elif container is not None:
                 self._containers.rebase(container, attributes)

@@ -141,7 +141,8 @@ class Uploads:
             for start, end in pieces(list(container.data)):
                 copy.put(start, [await exactly(container, start, end)])
             copy.resize(container.size)
-        self._containers.outdate(container.inode)
+        if not container.changed:
+            self._containers.settle(container, 0, None)
         return copy
 
     # --- comparing
