@@ -113,6 +113,7 @@ class Versions:
         self.versions: dict[int, Version] = {}
         self._torn: set[str] = set()
         """Documents that may hold a part of a write."""
+        self._half_saved: set[str] = set()
 
     # --- recording -----------------------------------------------------------------------------
 
@@ -132,6 +133,15 @@ class Versions:
     def closed(self, edit: Edit) -> None:
         for version in self._of(edit):
             version.is_closed = True
+
+    def failed(self, edit: Edit, *, is_locked: bool) -> None:
+        """A write or a close gave an error. With it, a connected client drops what was written
+        under a lock, and may publish one file of a database without the other."""
+        for version in self._of(edit):
+            if self.timeline.connected(edit.host, version.written, version.written):
+                version.is_synced &= not is_locked
+                if edit.style is Style.DATABASE:
+                    self._half_saved.add(edit.document)
 
     def crash(self, host: str, now: float, *, power: bool) -> None:
         """The mount process was killed, or its machine lost power."""
@@ -208,7 +218,8 @@ class Versions:
     def _mixed(self, tree: Mapping[str, bytes]) -> Iterator[str]:
         for path, content in tree.items():
             document = document_of(path)
-            if COMPANION not in path or document in self._torn or self._is_raced(document):
+            is_excused = document in self._torn | self._half_saved or self._is_raced(document)
+            if COMPANION not in path or is_excused:
                 continue
             main = tree.get(path.removesuffix(COMPANION)) if path.endswith(COMPANION) else None
             if main is None:
