@@ -230,7 +230,7 @@ class Author(Sharer):
             except TideError as error:
                 if error.code is not Code.NO_ENTRY:
                     raise
-            self._versions.write(opened.edit, 0, trio.current_time())  # the name is a change
+            opened.edit.creates_companion = True
             return await self.user.create(path, 0o644)
 
         opened.files.append(await self._try(f"open {as_text(path)}", open_or_create))

@@ -4,19 +4,22 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
+from tidefs.client.coda.contents.base_versions import BaseVersions
 from tidefs.client.coda.disconnected.change_log import ChangeLog
 from tidefs.client.coda.disconnected.emulator import Emulator
+from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.open_files import OpenFileReview
 from tidefs.client.coda.reintegration.places import Places
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
 from tidefs.fs.attributes import Attributes
 
-from .mutation import Mutation, all_of, nothing_soon, patching
+from .mutation import Mutation, all_of, nothing, nothing_soon, patching
 from .options import WORKERS
 
 
@@ -86,6 +89,10 @@ def _never(_is_so: Any) -> Any:
     return lambda *_: False
 
 
+def _none_pending(_pending: Any) -> Any:
+    return lambda *_: {}
+
+
 def _always_equal(_is_equal: Any) -> Any:
     """The bytes of others are taken for those of this machine."""
 
@@ -120,6 +127,7 @@ UNPLUGGED = {
     "faults": ("cut_off", "cut_off", "lose_power", "crash_client"),
 }
 TOGETHER = {**ALONE, "applications": 0, "clients": 2, "travellers": 2}
+AUTHORS = {**ALONE, "applications": 0, "clients": 2, "authors": 2, "think_max_s": 2.0}
 
 BROKEN_DISCONNECTION: dict[str, Mutation] = {
     "answers-before-it-logs": Mutation(
@@ -151,5 +159,15 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
     ),
     "takes-all-bytes-for-equal": Mutation(
         patched=patching(Uploads, "is_equal", _always_equal), options=TOGETHER
+    ),
+    "open-files-overwrite": Mutation(
+        patched=all_of(
+            patching(BaseVersions, "interrupted", nothing),
+            patching(OpenFileReview, "pending", _none_pending),
+        ),
+        options={**AUTHORS, "open_files": True, "pause_max_s": 15.0},
+    ),
+    "knows-no-file-sets": Mutation(
+        patched=patching(FileSets, "of", nothing), options={**AUTHORS, "file_sets": True}
     ),
 }

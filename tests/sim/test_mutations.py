@@ -76,6 +76,8 @@ CAUGHT_BY = {
     "sends-its-log-backwards": 1,
     "ignores-versions": 8,
     "takes-all-bytes-for-equal": 1,
+    "open-files-overwrite": 1,
+    "knows-no-file-sets": 1,
 }
 
 

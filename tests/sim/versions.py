@@ -53,6 +53,7 @@ class Edit:
     """When the last close of a file that was written in place began."""
     ended: float = inf
     """When the last call returned, or the mount died."""
+    creates_companion: bool = False
     is_complete: bool = False
     """All calls succeeded."""
     synced: float = inf
@@ -288,9 +289,9 @@ class Versions:
         return any(
             one.host != other.host and self._arrives_during(one, other)
             for one in edits
-            if self._of(one)
+            if self._is_change(one)
             for other in edits
-            if self._of(other)
+            if self._is_change(other)
         )
 
     def _arrives_during(self, arriving: Edit, edit: Edit) -> bool:
@@ -332,10 +333,13 @@ class Versions:
 
     def _are_concurrent(self, one: Edit, other: Edit) -> bool:
         """Whether both changed the document, and neither had read the other's last version."""
-        ours, theirs = self._of(one), self._of(other)
-        if not ours or not theirs:
-            return False
-        return ours[-1].number not in other.seen and theirs[-1].number not in one.seen
+        return all(
+            self._is_change(edit) and not any(last.number in seen for last in self._of(edit)[-1:])
+            for edit, seen in ((one, other.seen), (other, one.seen))
+        )
+
+    def _is_change(self, edit: Edit) -> bool:
+        return edit.creates_companion or bool(self._of(edit))
 
     def _edits_of(self, document: str) -> list[Edit]:
         return [edit for edit in self.edits if edit.document == document and edit.host]
