@@ -34,6 +34,7 @@ from ....fs.messages.meta import (
     Entry,
     GetAttributes,
     GetContent,
+    Layout,
     Link,
     Listing,
     Lookup,
@@ -496,6 +497,8 @@ class DisconnectableServers:
             if self.emulates and opens(request):
                 self._opened_late(opened_inode(self.numbers.to_servers(request), reply))
             reply = self.numbers.from_servers(reply)
+            if self.emulates and isinstance(reply, Layout):
+                reply = self._with_fetched_version(reply)  # type: ignore[assignment]
             self._replies.append((request, reply))
             # The next answer is this machine's, and must agree with this one. And if the process is
             # killed, the next one must not take an open file that was removed for one that is lost.
@@ -504,6 +507,13 @@ class DisconnectableServers:
             return reply
 
         return learn
+
+    def _with_fetched_version(self, layout: Layout) -> Layout:
+        """A layout may be the first reply with a newer version. Offline versions must follow it."""
+        inode = layout.attributes.inode
+        if self._emulator.tree.inode(inode) is None or self._emulator.log.stores(inode):
+            return layout
+        return replace(layout, attributes=self._emulator.fetched(layout.attributes))
 
     def _removes_open(self, reply: Message) -> bool:
         """Whether a file has lost its last name that is open here."""

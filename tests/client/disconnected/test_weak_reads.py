@@ -94,3 +94,33 @@ async def test_what_was_in_flight_when_the_link_became_weak_is_here(autojump_clo
             mount.wire.go()
         assert mount.servers.state is State.WEAK
         assert mount.local.tree.find(ROOT, b"new")
+
+
+async def test_a_write_to_a_version_that_only_the_layout_has_revealed(autojump_clock, cluster):
+    """The cached attributes are older than the fetched bytes, so the offline version must follow
+    the fetched one."""
+    async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
+        inode = await mount.write_file(ROOT, b"file", LARGE)
+        await mount.leave(expires=True)
+        mount.containers.clear()
+        with pytest.raises(TideError):
+            await mount.read_file(inode)
+        for text in (b"one", b"two", b"six"):
+            await rewrite(other, inode, text)
+        await other.leave(expires=True)
+        await other.come_back()
+        mount.wire.meta.lose_session()
+        mount.wire.go()
+        await weaken(mount)
+        await rewrite(mount, inode, b"mine")
+        assert (await mount.read_file(inode))[:4] == b"mine"
+        mount.servers.connectivity.order = Order.NONE
+        await mount.come_back()
+        assert cluster.content(inode)[:4] == b"mine"
+
+
+async def rewrite(mount, inode, text):
+    handle = (await mount.open(inode, os.O_RDWR)).handle
+    await mount.write(handle, 0, text)
+    await mount.flush(handle)
+    await mount.release(handle)
