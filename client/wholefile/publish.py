@@ -138,8 +138,7 @@ class Publisher:
                 if await self._store_here(file, container, always=always, was_sent=not is_conflict):
                     return
                 if self._local is not None and error.code is Code.STALE_HANDLE:
-                    # It was removed while no server knew that it is open: nobody can open it again.
-                    self._containers.settle(container, 0, None)
+                    await self._give_up_removed(container, keeps_copy=is_checked)
                     return
                 if isinstance(error, UnclearError):  # it must not replace later versions
                     self._containers.settle(container, 0, None)
@@ -153,6 +152,18 @@ class Publisher:
             self._metadata.absorb(reply.attributes, own=True)
             self._containers.settle(container, reply.attributes.data_version, checksum)
             self._containers.prefer(container)
+
+    async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
+        """The file was removed while no server knew that it is open, or was never created: nobody
+        can open it again. ``keeps_copy``: list its bytes as a conflict."""
+        if keeps_copy:
+            copy = self._containers.make(container.inode, 0)
+            for start, end in pieces(list(container.data)):
+                copy.put(start, [await exactly(container, start, end)])
+            copy.resize(container.size)
+            await copy.sync()
+            self._containers.outdated(container, self._containers.give_away(copy))
+        self._containers.settle(container, 0, None)
 
     def _needs_servers(self, file: File) -> AbstractContextManager[None]:
         if self._local is None:

@@ -45,3 +45,29 @@ async def test_a_superseded_save_does_not_empty_the_file(autojump_clock, two):
         await anna.come_back()
         assert await anna.get("/file") == await bert.get("/file") == b"old"
         assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
+
+
+async def test_each_refused_version_stays_in_the_list(autojump_clock, two):
+    async with two() as (anna, _):
+        await anna.put("/file", b"old")
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        versions = [LARGE, LARGE[::-1]]
+        for version in versions:
+            await anna.leave()
+            await anna.put("/file", version)
+            await anna.come_back()
+        assert [kept(anna, conflict) for conflict in anna.conflicts()] == versions
+
+
+async def test_a_late_write_to_a_file_whose_creation_was_refused_is_kept(autojump_clock, two):
+    async with two() as (anna, _):
+        await anna.leave()
+        file = await anna.user.create((b"file",), 0o644)
+        await file.write(0, LARGE)
+        await file.fsync()
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        await anna.come_back()
+        await file.write(0, b"late")
+        await file.close()
+        await anna.come_back()
+        assert b"late" + LARGE[4:] in [kept(anna, one) for one in anna.conflicts() if one.ours]
