@@ -115,6 +115,7 @@ class Versions:
         self._torn: set[str] = set()
         """Documents that may hold a part of a write."""
         self._half_saved: set[str] = set()
+        self._has_lost_power = False
 
     # --- recording -----------------------------------------------------------------------------
 
@@ -160,6 +161,7 @@ class Versions:
                 if version.is_volatile and (power or is_running):
                     self._torn.add(edit.document)
         self.timeline.deaths.append((now, host))
+        self._has_lost_power |= power
 
     def _of(self, edit: Edit) -> list[Version]:
         return [version for version in self.versions.values() if version.edit is edit]
@@ -224,7 +226,8 @@ class Versions:
                 continue
             main = tree.get(path.removesuffix(COMPANION)) if path.endswith(COMPANION) else None
             if main is None:
-                yield f"{path} has no main file"
+                if not self._has_lost_power:  # the cached main file was not on stable storage
+                    yield f"{path} has no main file"
             elif not self.belong_together(main, content):
                 yield f"{path} {lineage(content)} is mixed with the main file {lineage(main)}"
 
@@ -313,18 +316,19 @@ class Versions:
         return [span for span in timeline.spans(host, edit.opened, latest) if span.is_online]
 
     def _has_cause(self, conflict: Listed, causes: Causes) -> bool:
-        if conflict.kind == Kind.REFUSED and causes.no_space:
-            return True
-        if conflict.kind in (Kind.REFUSED, Kind.DAMAGED):
-            return any(host == conflict.host for _, host in self.timeline.deaths)
-        if causes.lost_replies:
+        has_died = any(host == conflict.host for _, host in self.timeline.deaths)
+        is_kept = conflict.kind in (Kind.REFUSED, Kind.DAMAGED)
+        if causes.lost_replies or (is_kept and (causes.no_space or has_died)):
             return True
         document = document_of(conflict.path)
+        if conflict.kind == Kind.REFUSED and document:
+            return False
         if COMPANION in conflict.path:
             return self._is_raced(document)
-        edits = self._edits_of(document)
+        is_nameless = conflict.path.startswith("(inode")  # others replaced it while it was open
+        edits = self.edits if is_nameless else self._edits_of(document)
         return any(
-            self._are_concurrent(ours, theirs)
+            ours.document == theirs.document and self._are_concurrent(ours, theirs)
             for ours in edits
             if ours.host == conflict.host
             for theirs in edits
@@ -332,9 +336,11 @@ class Versions:
         )
 
     def _are_concurrent(self, one: Edit, other: Edit) -> bool:
-        """Whether both changed the document, and neither had read the other's last version."""
+        """Whether both changed the document, and neither had read the other's last version. An open
+        database counts as changed: its next write needs the set that it has read."""
         return all(
-            self._is_change(edit) and not any(last.number in seen for last in self._of(edit)[-1:])
+            (self._is_change(edit) or edit.style is Style.DATABASE)
+            and not any(last.number in seen for last in self._of(edit)[-1:])
             for edit, seen in ((one, other.seen), (other, one.seen))
         )
 
