@@ -553,6 +553,12 @@ class Containers:
         if newest is not None and is_only_here(newest):
             self._unsynced[newest] = None
 
+    def sync_with_log(self, inode: int) -> None:
+        """Logged changes are useless without this cached file, so the next sync includes it."""
+        newest = self.newest(inode)
+        if newest is not None and not newest.changed:
+            self._unsynced[newest] = None
+
     async def sync(self) -> Callable[[], None]:
         """Implements ``Contents``, to which the log of changes refers."""
         await self._sync_aside()

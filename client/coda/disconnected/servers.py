@@ -171,6 +171,8 @@ class DisconnectableServers:
         """Called with inodes that others are about to change."""
         self.interrupted: Callable[[], None] = lambda: None
         """Called when the mount goes offline, comes back, or has lost its session."""
+        self.sync_with_log: Callable[[int], None] = lambda inode: None
+        """Called with the other files of a set when one of its files is stored offline."""
         self.log_writes: LogWrites | None = None
         self.must_review: Callable[[], bool] = lambda: False
         """Whether open files must be compared with the servers before the mount is connected."""
@@ -674,6 +676,11 @@ class DisconnectableServers:
             if not always:
                 return None
             self._enter(State.REINTEGRATING)
+        tree = self._emulator.tree
+        if (place := tree.place(inode)) and (files := self._emulator.log.sets.of(place)):
+            for other in files.places:
+                if other != place and (member := tree.find(*other)):
+                    self.sync_with_log(member)
         return self._emulator.store(inode, size, stored_bytes, mtime_ns, base, is_unclear=was_sent)
 
     async def sync(self) -> None:

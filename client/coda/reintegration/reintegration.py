@@ -88,6 +88,7 @@ class Reintegration:
         self._uploader = Uploader(local, servers, containers)
         self._sent = 0
         self._has_warned = False
+        servers.sync_with_log = containers.sync_with_log
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
         self.failure = ""

@@ -128,3 +128,15 @@ async def test_a_file_without_a_name_is_gone_with_the_process(autojump_clock):
         assert await anna.tree() == {}
         assert not anna.conflicts()
         assert not anna.containers.only_here()
+
+
+async def test_a_synced_journal_survives_with_its_cached_database(autojump_clock):
+    for seed in range(deep(5)):
+        async with laptops("anna", "bert") as (anna, bert):
+            await bert.put("/db", 4 * OLD)
+            await anna.leave()
+            file = await anna.user.create((b"db-wal",), 0o644)
+            await file.write(0, NEW)
+            await file.fsync()
+            await lose_power(anna, seed)
+            assert await anna.tree() == {"/db": 4 * OLD, "/db-wal": NEW}, f"seed {seed}"
