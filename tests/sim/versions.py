@@ -115,7 +115,6 @@ class Versions:
         self._torn: set[str] = set()
         """Documents that may hold a part of a write."""
         self._half_saved: set[str] = set()
-        self._has_lost_power = False
 
     # --- recording -----------------------------------------------------------------------------
 
@@ -161,7 +160,6 @@ class Versions:
                 if version.is_volatile and (power or is_running):
                     self._torn.add(edit.document)
         self.timeline.deaths.append((now, host))
-        self._has_lost_power |= power
 
     def _of(self, edit: Edit) -> list[Version]:
         return [version for version in self.versions.values() if version.edit is edit]
@@ -226,8 +224,7 @@ class Versions:
                 continue
             main = tree.get(path.removesuffix(COMPANION)) if path.endswith(COMPANION) else None
             if main is None:
-                if not self._has_lost_power:  # the cached main file was not on stable storage
-                    yield f"{path} has no main file"
+                yield f"{path} has no main file"
             elif not self.belong_together(main, content):
                 yield f"{path} {lineage(content)} is mixed with the main file {lineage(main)}"
 
