@@ -470,8 +470,9 @@ class Service:
         return Answer(Claimed(self._state.attributes(inode), claimed, limited, scope))
 
     def _claim_free(self, request: ClaimFree, caller: Caller) -> Answer:
-        inodes = request.inodes[:CONFIRMED_MAX]
-        scoped = request.scoped and self._authorization.limits(caller.peer) is None
+        # The reply cannot say ``limited``, and a limited machine must not write back changes.
+        is_limited = self._authorization.limits(caller.peer) is not None
+        inodes, scoped = [] if is_limited else request.inodes[:CONFIRMED_MAX], request.scoped
         claimed = self._coherence.claim_free(self._claimer(caller), inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
         return Answer(Nodes([self._state.attributes(inode) for inode in claimed], scopes=scopes))

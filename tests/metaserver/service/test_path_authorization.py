@@ -9,7 +9,7 @@ from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess
 from tidefs.fs.messages.base import as_sent
 from tidefs.fs.messages.hello import CLIENT
-from tidefs.fs.messages.promises import Confirm
+from tidefs.fs.messages.promises import ClaimFree, Confirm
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.volumes import ListVolumes
 from tidefs.fs.ports.network import Speaker
@@ -299,3 +299,10 @@ async def test_the_trash_is_outside_even_of_the_root_of_a_volume(tree):
     assert await error(machine, meta.Lookup(1, TRASH_NAME)) is Code.NO_ENTRY
     assert await error(machine, meta.ReadDirectory(inode_in(TRASH, 1), 0, 10)) is MISSING
     assert await error(machine, read(tree.file)) is MISSING
+
+
+@pytest.mark.parametrize("scoped", [False, True])
+async def test_a_limited_machine_gets_no_free_claims(tree, scoped):
+    """They would let it write back changes, and it gets no chunks for an inode of its log."""
+    user = await tree.machine(kind=Promisee)
+    assert (await user.call(ClaimFree([tree.file], scoped))).attributes == []
