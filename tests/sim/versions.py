@@ -320,6 +320,8 @@ class Versions:
         document = document_of(conflict.path)
         if conflict.kind == Kind.REFUSED and document:
             return False
+        if causes.no_space and any(map(self._may_vacate_name, self._edits_of(document))):
+            return True  # the servers have applied the start of a save, and refused its end
         if COMPANION in conflict.path:
             return self._is_raced(document)
         is_nameless = conflict.path.startswith("(inode")  # others replaced it while it was open
