@@ -1,7 +1,10 @@
 """Mounts that are cut off from all servers, killed, and started again without any."""
 
+import random
+
 import pytest
 from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.tests.sim.options import OFFLINE_FEATURES, Options
 from tidefs.tests.sim.test_simulator import run
 from tidefs.tests.sim.updates import Updates
 
@@ -65,4 +68,26 @@ def test_an_update_is_there_once():
 @pytest.mark.slow
 def test_all_updates_are_there_once_after_work_without_servers():
     done = run("--mode", "coda", "--seeds", "3", "--first", "3", "--twice-every", "3")
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
+
+
+AUTHOR_SEEDS = (3, 14, 17, 20)
+
+
+def test_the_seeds_of_the_quick_tier_have_every_feature():
+    drawn = [
+        Options.of_mode(
+            "coda", random.Random(f"{seed} options"), random.Random(f"{seed} mounts")
+        ).with_offline_features(random.Random(f"{seed} offline"))
+        for seed in AUTHOR_SEEDS
+    ]
+    assert all(options.authors for options in drawn)
+    assert all(any(getattr(options, name) for options in drawn) for name in OFFLINE_FEATURES)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", AUTHOR_SEEDS)
+def test_authors_lose_no_version(seed):
+    arguments = ("--first", str(seed), "--seeds", "1", "--jobs", "1", "--twice-every", "0")
+    done = run("--mode", "coda", *arguments)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
