@@ -48,6 +48,10 @@ class Timeline:
     def connected(self, host: str, start: float, end: float) -> list[Span]:
         return [span for span in self.spans(host, start, end) if span.state is State.CONNECTED]
 
+    def uptime_s(self, host: str, start: float, end: float) -> float:
+        """How long the mount process ran in a period."""
+        return sum(one.end - one.start for one in self.spans(host, start, end) if one.state)
+
     def sent_by(self, host: str, closed: float) -> float:
         """The latest time at which other clients start to see a file that was closed then."""
         before: Span | None = None

@@ -149,7 +149,7 @@ class Versions:
         for edit in (one for one in self.edits if one.host == host):
             is_running = edit.ended == inf
             edit.ended = min(edit.ended, now)
-            if edit.synced < inf or edit.ended < now - SETTLED_S:
+            if edit.synced < inf or self.timeline.uptime_s(host, edit.ended, now) > SETTLED_S:
                 continue
             in_memory = State.CONNECTED in self.timeline.states_in(host, edit.ended, edit.ended)
             if not (is_running or power or in_memory):
