@@ -261,6 +261,7 @@ class GroupRules:
         name = files.name
         if any(found[place] for place in files.places):
             name = await self._free_name(files)
+        await self._sender.verify(group)
         newest = self._set_group(files)  # programs have gone on meanwhile
         if newest is not None:
             self._withdrawals.fork(files, newest, found, name)

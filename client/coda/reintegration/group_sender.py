@@ -149,6 +149,18 @@ class GroupSender:
         bases = ((self.base(inode), now) for inode, now in plan.targets.items())
         return all(base is None or may_still_write(base, now) for base, now in bases)
 
+    async def verify(self, group: Group) -> None:
+        """Check the files of a group that an earlier mount has cached. The cache deletes an
+        unchecked file when it is released."""
+        for inode in group.after.values():
+            container = self._containers.newest(inode)
+            if container is not None and not (container.changed or container.verified):
+                self._containers.enter(container)
+                try:
+                    await self._containers.verify(container)
+                finally:
+                    self._containers.leave(container)
+
     # --- sending
 
     @asynccontextmanager

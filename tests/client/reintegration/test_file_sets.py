@@ -189,3 +189,17 @@ async def test_a_companion_that_only_the_servers_have(
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {DB: b"base", WAL: b"bert", **ours}
         assert [one.path for one in anna.conflicts()] == [DB]
+
+
+async def test_a_main_file_that_was_not_read_since_the_remount_is_copied(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(DB, b"base")
+        await anna.leave()
+        await anna.put(WAL, b"anna")
+        await anna.servers.sync()
+        await bert.put(WAL, b"bert")
+        anna.kill()
+        await anna.start()
+        await anna.come_back()
+        ours = {COPY: b"base", f"{COPY}-wal": b"anna"}
+        assert await bert.tree() == {DB: b"base", WAL: b"bert", **ours}
