@@ -26,10 +26,9 @@ class Sites:
         self.office = cluster.mount("office")
         self.laptop = cluster.mount("laptop", "--mode", "coda", "-o", f"cache_dir={stage}/cache")
 
-    def leave(self):
-        self.cluster.call("hoard", "add", "--recursive", self.laptop)
-        self.cluster.call("hoard", "walk", self.laptop)
-        self.cluster.call("disconnect", self.laptop)
+    def leave(self, laptop=None):
+        for command in (("hoard", "add", "--recursive"), ("hoard", "walk"), ("disconnect",)):
+            self.cluster.call(*command, laptop or self.laptop)
 
     def come_back(self):
         """The paths that are in conflict."""
@@ -257,7 +256,26 @@ def test_git_packed_by_one_side_and_changed_by_the_other(sites):
     for name, other in (("laptop", sites.office), ("office", sites.laptop)):
         commit(getattr(sites, name) / name, name)
         git(other / name, "gc", "-q")
-    sites.come_back()
+    assert "/office/.git/refs/heads/main" not in sites.come_back()
     for name in ("laptop", "office"):
+        assert git(sites.office / name, "branch", "--format=%(refname:short)").split() == ["main"]
         git(sites.office / name, "fsck", "--strict")
         assert git(sites.office / name, "log", "--format=%s").split() == [name, "base"]
+
+
+def test_git_packed_on_two_laptops_of_one_name(sites, stage):
+    second = sites.cluster.mount("second", "--mode", "coda", "-o", f"cache_dir={stage}/other")
+    git(sites.office, "init", "-q", "--template=", "-b", "main", "r")
+    commit(sites.office / "r", "base")
+    sites.leave()
+    sites.leave(second)
+    for point in (sites.laptop, second, sites.office):
+        commit(point / "r", point.name)
+        git(point / "r", "gc", "-q")
+    sites.come_back()
+    sites.cluster.call("reconnect", second)
+    listed = json.loads(sites.cluster.call("conflicts", "list", second, "--json").stdout)
+    (ours,) = (one["ours"] for one in listed["conflicts"] if "/.git/refs/heads/" in one["path"])
+    assert git(sites.office / "r", "log", "-1", "--format=%s", ours.split("/")[-1]) == "second\n"
+    found = git(sites.office / "r", "log", "--all", "--format=%s").split()
+    assert sorted(found) == ["base", "laptop", "office", "second"]

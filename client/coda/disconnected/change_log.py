@@ -29,6 +29,7 @@ from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .file_sets import FileSets
+from .git_directory import REF_MAX_BYTES, git_directory_of
 from .logged import inodes_of, place_freed_by, request_of
 from .optimise import Trails
 from .records import Base, LoggedChange, NewFile, Sending, Settings
@@ -131,13 +132,16 @@ class ChangeLog:
     def is_based_on(self, number: int, version: int) -> bool:
         """Whether the bytes of a file at the servers' data version are the common ancestor of what
         this machine has, and of what others may have written: the file is still here, or another
-        one has its name (so editors save files)."""
+        one has its name (so editors save files), or it is a reference that Git has packed."""
         base = self.base(number)
         if base is None or base.attributes.data_version != version:
             return False
         inode = self._tree.inode(number)
         is_here = inode is not None and inode.links > 0
-        return is_here or bool(self._tree.find(base.parent, base.name))
+        if is_here or self._tree.find(base.parent, base.name):
+            return True
+        is_small = base.attributes.size <= REF_MAX_BYTES
+        return is_small and git_directory_of(self._tree, base.parent) is not None
 
     # --- making changes
 

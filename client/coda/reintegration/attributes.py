@@ -51,11 +51,16 @@ def merged(
 
 def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
     """What is known of a file after a change of its other attributes. Changes of its bytes by
-    others stay unknown until they are merged."""
+    others stay unknown until they are merged.
+
+    The servers never had this state. It is dated back, so that their next reply counts as news and
+    does not look like a mark (``was_only_marked``)."""
     if now.data_version == before.data_version:
         return now
     return replace(
         now,
+        change=now.change - 1,
+        ctime_ns=now.ctime_ns - 1,
         size=before.size,
         stored_bytes=before.stored_bytes,
         mtime_ns=before.mtime_ns,

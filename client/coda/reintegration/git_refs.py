@@ -9,19 +9,23 @@ reference at risk gets a file of its own again, which changes nothing for Git.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import count
+
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import MIB
-from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Publish
+from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Publish, Unlink
 from ...vfs.core import Core
 from ...wholefile.container import checksum_of_all, exactly
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Kind as Why
+from ..disconnected.git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
 from ..disconnected.local import Local
 from ..disconnected.logged import places_of, request_of
 from ..disconnected.records import LoggedChange, Origin
 from ..disconnected.servers import DisconnectableServers
-from .git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
+from .batch import Settle
 from .group_sender import GroupSender
 from .groups import inode_before
 from .owners import create_inode
@@ -43,7 +47,9 @@ class GitReferences:
         local: Local,
         places: Places,
         sender: GroupSender,
+        settle: Settle,
     ) -> None:
+        self._settle = settle
         self._core = core
         self._servers, self._numbers = servers, servers.numbers
         self._containers = containers
@@ -92,20 +98,33 @@ class GitReferences:
         changed = {name for name, value in ours.items() if base.get(name) != value}
         changed |= {name for name, inode in loose.items() if self._log.touches(inode)}
         for name in sorted(changed):
-            inode = loose.get(name, 0)
+            inode, old = loose.get(name, 0), self._inode_before(git, name)
             value = await self._read_ours(inode) if inode else ours[name]
+            before = await self._read_base(old) if old else base.get(name)
             their_file = await self._lookup(git, name)
             their_value = await self._read_theirs(their_file) if their_file else theirs.get(name)
-            old = self._inode_before(git, name)
             is_same_file = self._sender.is_unchanged(old, their_file)
-            is_theirs_new = not (is_same_file and (old or not they_packed))
-            if is_theirs_new:
-                before = await self._read_base(old) if old else base.get(name)
-                is_theirs_new = their_value not in (None, value, before)
+            is_untouched = is_same_file and bool(old or not they_packed)
+            is_theirs_new = not is_untouched and their_value not in (None, value, before)
             if is_theirs_new and their_file is None and their_value is not None:
                 await self._create_theirs(git, name, their_value)
-            if not inode and (is_theirs_new or (they_packed and their_value != value)):
-                await self._create_ours(git, name, value, is_conflict=is_theirs_new)
+            if inode:
+                continue  # the rules for files apply
+            if is_theirs_new or (their_file is not None and not is_same_file):
+                self._keep_their_file(old)
+            if value not in (before, their_value) and (is_theirs_new or they_packed):
+                await self._create_ours(
+                    git, name, value, {*theirs, *ours}, is_conflict=is_theirs_new
+                )
+
+    def _keep_their_file(self, inode: int) -> None:
+        """Withdraw the removal of a file that Git has only packed here: it is no conflict."""
+        for number in list(self._log.trails.of(inode).own):
+            change = self._log.change(number)
+            request = request_of(change)
+            if isinstance(request, Unlink):
+                self._tree.not_complete(request.parent)
+                self._settle(self._log.done(number, change))
 
     # --- this machine
 
@@ -143,8 +162,11 @@ class GitReferences:
         await self._containers.ancestor(inode, base.attributes)
         return await ancestors.read(inode, base.attributes.data_version)
 
-    async def _create_ours(self, git: int, name: Name, value: bytes, *, is_conflict: bool) -> None:
-        """Create a reference at the end of the log, behind the objects that it needs."""
+    async def _create_ours(
+        self, git: int, name: Name, value: bytes, packed: Collection[Name], *, is_conflict: bool
+    ) -> None:
+        """Create a reference at the end of the log, behind the objects that it needs. ``packed``:
+        the packed references of both sides."""
         like, directory = self._tree.tables.inodes.require(git), git
         owner = like.uid, like.gid
         for part in name[:-1]:
@@ -153,13 +175,15 @@ class GitReferences:
                 reply = await self._servers.call(MakeDirectory(directory, part, like.mode, *owner))
                 found = reply.attributes.inode
             directory = found
-        last = self._places.conflict_name(directory, name[-1], 1) if is_conflict else name[-1]
-        attempt = 1
-        while is_conflict and (inode := self._tree.find(directory, last)):
-            if await self._read_ours(inode) == value:
-                return  # an interrupted reintegration has created it
-            attempt += 1
+        last = name[-1]
+        for attempt in count(1) if is_conflict else ():
             last = self._places.conflict_name(directory, name[-1], attempt)
+            inode = self._tree.find(directory, last)
+            if inode and await self._read_ours(inode) == value:
+                return  # an interrupted reintegration has created it
+            is_packed = (*name[:-1], last) in packed
+            if not (inode or is_packed or await self._lookup(git, (*name[:-1], last))):
+                break
         create = Create(directory, last, Kind.FILE, like.mode & 0o666, *owner, 0, True, False)
         made = (await self._servers.call(create)).attributes
         container = self._containers.make(made.inode, made.data_version)

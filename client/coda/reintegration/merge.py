@@ -308,6 +308,13 @@ class Merger:
         changes = map(self._log.change, self._log.trails.at(place))
         return any(place == _new_place(request_of(change)) for change in changes)
 
+    def _is_reordered(self, place: tuple[int, bytes], inode: int) -> bool:
+        """Whether a file keeps some name, and its old name goes to another file that the servers
+        had already. That is no save."""
+        known, other = self._tree.inode(inode), self._tree.find(*place) or 0
+        is_old = self._numbers.there(other) == other and not self._numbers.is_only_here(other)
+        return bool(other) and is_old and known is not None and known.links > 0
+
     async def _remove_directory(self, request: RemoveDirectory, change: LoggedChange) -> None:
         place = request.parent, request.name
         directory = await self._remote.attributes(request.parent)
@@ -347,6 +354,7 @@ class Merger:
             moved.kind is Kind.FILE
             and self._is_changed(change.target, moved)
             and self._is_used_later(old)
+            and not self._is_reordered(old, change.target)
         ):  # so editors save files: the old one gets another name first
             await self._files.contest(old, change.target)
             self._left.add(change.target)
@@ -481,6 +489,8 @@ class Merger:
     async def _note_not_moved(self, request: Rename, change: LoggedChange) -> None:
         """What was moved here does not have its old name on the servers."""
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        if change.target in self._left:
+            return  # a backup of the version that others have replaced
         now = await self._remote.attributes(change.target)
         if now is None:
             if self._is_used_later(old):

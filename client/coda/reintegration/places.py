@@ -17,12 +17,12 @@ from ...servers.interface import MetaServers
 from ..disconnected.change_log import ChangeLog
 from ..disconnected.conflicts import Action, Conflict, Conflicts, Place, Redo
 from ..disconnected.conflicts import Kind as Why
+from ..disconnected.git_directory import git_directory_of
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.records import NewFile
 from ..disconnected.tree import DEPTH_MAX, Tree
 from .attributes import may_still_write, with_old_bytes
 from .conflict_names import conflict_name
-from .git_directory import git_directory_of
 from .owners import create_inode
 from .remote import Remote
 

@@ -203,7 +203,7 @@ class Reintegration:
             core, claims, batches, places, containers, local, numbers, self._uploader
         )
         withdrawals = Withdrawals(local, self._servers, containers, uploads, places, self._settle)
-        git = GitReferences(core, self._servers, containers, local, places, sender)
+        git = GitReferences(core, self._servers, containers, local, places, sender, self._settle)
         rules = GroupRules(local, numbers, questions, places, sender, withdrawals, git)
         batches.limits = rules
         self._sent = 0

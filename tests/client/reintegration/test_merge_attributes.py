@@ -128,3 +128,19 @@ async def test_an_extended_attribute_stays_as_others_have_set_it(autojump_clock,
     _, found, said = await both(two, xattr(b"user.a", b"anna"), xattr(b"user.a", b"bert"))
     assert found == {b"user.a": b"bert"}
     assert said == ["others have changed the attribute user.a as well: theirs stays"]
+
+
+async def test_the_bytes_of_others_are_cached_after_a_change_of_the_mode(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put("/f", b"old")
+        await anna.leave()
+        await anna.chmod("/f", 0o600)
+        await bert.put("/f", b"newer")
+        await anna.come_back()
+        await anna.leave()
+        assert await anna.get("/f") == b"newer"
+        inode = (await anna.look("/f")).inode
+        assert anna.local.tree.inode(inode).data_version == (await bert.look("/f")).data_version
+        await anna.put("/f", b"newest")
+        await anna.come_back()
+        assert await bert.tree() == {"/f": b"newest"}

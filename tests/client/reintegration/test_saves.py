@@ -109,3 +109,14 @@ async def test_the_name_has_a_whole_version_whenever_the_mount_is_killed(
             assert await bert.user.get_xattr((b"f.txt",), b"user.a") == b"1"
             assert not anna.conflicts(), step
     assert step > 3
+
+
+async def test_names_that_are_swapped_are_no_save(autojump_clock, two):
+    async with two() as (anna, bert):
+        await play(anna, [("put", F, b"f"), ("put", G, b"g")])
+        await anna.leave()
+        await play(anna, [("move", F, "/t"), ("move", G, F), ("move", "/t", G)])
+        await bert.put(F, b"F")
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"g", G: b"F"}
+        assert not anna.conflicts()

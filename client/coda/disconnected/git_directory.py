@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 
-from ..disconnected.tree import DEPTH_MAX, Tree
+from .tree import DEPTH_MAX, Tree
 
 REFS, PACKED = b"refs", b"packed-refs"
 
 Name = tuple[bytes, ...]
 """The path of a reference in its Git directory."""
+
+REF_MAX_BYTES = 65
+"""A SHA-256 object name in hexadecimal, and a line feed."""
 
 ENTRIES = (b"HEAD", b"objects", REFS)
 """Every repository has these, bare or not (gitrepository-layout(5))."""
