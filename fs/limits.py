@@ -191,6 +191,7 @@ KNOWN_INODES_MAX = 1 << 18  # in the tree of a mount that works without servers:
 HOARDED_INODES_MAX = KNOWN_INODES_MAX * 3 // 4
 LISTED_BY_ITSELF_MAX = 65_536  # entries of a directory that is listed though nobody has asked
 USED_SOON_MS = 1_000  # how soon what is used is completed for work without servers
+HOARD_PRIORITY_MAX = 1_000  # of a hoarded path; the lowest is 1
 HOARD_WALK_MS = 600_000  # Kistler and Satyanarayanan 1992, section 4.3.2
 HOARD_CHANGED_MS = 60_000  # how soon changes of others are fetched for the hoard
 CONTAINERS_BYTES = 8 * GIB  # on the local disk

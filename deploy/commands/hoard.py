@@ -7,6 +7,7 @@ import trio
 from msgspec.structs import asdict
 
 from ...fs.errors import Code, TideError
+from ...fs.limits import HOARD_PRIORITY_MAX
 from ...fs.messages.mount import (
     AddToHoard,
     GetWalk,
@@ -48,7 +49,7 @@ def hoard() -> None:
 @click.option("--recursive", is_flag=True, help="With everything below it, also what comes later.")
 @click.option(
     "--priority",
-    type=int,
+    type=click.IntRange(1, HOARD_PRIORITY_MAX),
     default=PRIORITY_DEFAULT,
     show_default=True,
     help="A higher one is fetched first, and preferred if the cache is too small for all.",

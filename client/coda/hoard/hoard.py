@@ -19,7 +19,7 @@ import trio
 
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
-from ....fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS
+from ....fs.limits import HOARD_CHANGED_MS, HOARD_PRIORITY_MAX, HOARD_WALK_MS
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
@@ -38,7 +38,6 @@ from .walk import Walk, Walked
 
 log = logging.getLogger(__name__)
 
-PRIORITY_MAX = 1_000
 HOARDED_PARTS = 3, 4
 """The hoard takes so much of the cache. The rest is for other files."""
 
@@ -72,9 +71,9 @@ class Hoard:
 
     def add(self, path: str, priority: int, *, recursive: bool) -> None:
         """Put a path on the list, or change its entry. It need not exist."""
-        if not 1 <= priority <= PRIORITY_MAX:
+        if not 1 <= priority <= HOARD_PRIORITY_MAX:
             raise TideError(
-                Code.INVALID, f"priority {priority}: it must be between 1 and {PRIORITY_MAX}"
+                Code.INVALID, f"priority {priority}: it must be between 1 and {HOARD_PRIORITY_MAX}"
             )
         path = _normal(path)
         others = [entry for entry in self.all() if entry.path != path]

@@ -68,6 +68,11 @@ def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
     )
 
 
+def changed_permissions(before: Attributes, now: Attributes) -> dict[str, int]:
+    """The new values of mode, owner and group, as far as they have changed."""
+    return {one: getattr(now, one) for one in _SET if getattr(now, one) != getattr(before, one)}
+
+
 def at_version(now: Attributes, change: int, data_version: int) -> Attributes:
     """An inode as a batch has left it, from attributes that may be newer."""
     # A later change by others must not look like a mark: see ``was_only_marked``.

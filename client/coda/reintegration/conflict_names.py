@@ -10,7 +10,7 @@ def conflict_name(
 
     ``attempt``, from 1 on, makes it another one. ``reserved``: the length of a suffix that must
     still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no two
-    dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21``.
+    dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21-143005``.
     """
     stem, dot, suffix = name.rpartition(b".")
     if not stem or len(suffix) > 16:

@@ -209,6 +209,19 @@ class Files:
         self._numbers.add(self._log.next_inode(), theirs)  # two files have two numbers here, too
         self._places.report(why, place, detail, ours=ours, base=base)
 
+    async def back_up(self, inode: int, parent: int, name: bytes) -> bool:
+        """Create a file with this machine's version of a file that stays with others; whether the
+        version is cached and the name was free."""
+        if not self._uploads.has(inode):
+            return False
+        there = await self._remote.lookup(await self._places.home(parent), name)
+        if there is not None and not await self._is_equal(inode, there):
+            return False
+        theirs = self._numbers.there(inode)
+        await self._place_beside(inode, parent, name)
+        self._numbers.add(self._log.next_inode(), theirs)
+        return True
+
     async def revive(self, inode: int, parent: int, name: bytes) -> None:
         """Others have removed a file that was changed here: it stays, under its name if that is
         free."""

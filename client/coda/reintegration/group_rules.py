@@ -19,12 +19,14 @@ import trio
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
+from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
 from ..disconnected.logged import Place, place_freed_by, request_of
 from ..disconnected.records import LoggedChange
+from .attributes import changed_permissions
 from .batch import Item, Unit
 from .git_refs import GitReferences
 from .group_sender import Found, GroupSender, Plan
@@ -103,15 +105,18 @@ class GroupRules:
         for at, item, save in reversed(saves):
             is_limited = any(self._numbers.there(place[0]) in limited for place in save.replaced)
             is_split = any(position.get(number, end) >= end for number in save.changes)
-            if is_limited or (is_split and _frees_name(item)) or await self._is_moved(save, now):
+            if is_limited or (is_split and _frees_name(item)) or await self._is_affected(save, now):
                 end = min(end, at)
         return units[:end]
 
-    async def _is_moved(self, save: Group, now: Mapping[int, Attributes]) -> bool:
-        """Whether others have taken the name from a file that was saved."""
+    async def _is_affected(self, save: Group, now: Mapping[int, Attributes]) -> bool:
+        """Whether others have taken the name from a file that was saved, or changed its
+        permissions."""
         for directory, name in save.replaced:
             old = save.before[directory, name]
             base, there = self._log.base(old), now.get(old)
+            if base and there and changed_permissions(base.attributes, there):
+                return True
             is_same = base and there and there.change == base.attributes.change
             if not is_same and not await self._questions.lookup(
                 self._numbers.there(directory), name
@@ -185,8 +190,27 @@ class GroupRules:
         ]
         if changed:
             return changed == group.replaced[:1] and await self._follow(group, found, changed[0])
-        plan = self._sender.plan(group, found)
+        plan = self._with_their_permissions(self._sender.plan(group, found))
         return self._sender.is_possible(plan) and await self._sender.send(plan, {})
+
+    def _with_their_permissions(self, plan: Plan) -> Plan:
+        """A new file gets the permissions that others have given to the file that it replaces. Its
+        logged attributes would undo that, so they become a part of the group."""
+        group, permissions, changes = plan.group, {}, {}
+        for place in group.replaced:
+            new, base = group.after[place], self._log.base(group.before[place])
+            known, now = self._tree.inode(new), plan.found[place]
+            if known and base and now and (theirs := changed_permissions(base.attributes, now)):
+                permissions[new] = {"mode": known.mode, "uid": known.uid, "gid": known.gid} | theirs
+                own = {number: self._log.change(number) for number in self._log.trails.of(new).own}
+                changes |= {
+                    number: change
+                    for number, change in own.items()
+                    if isinstance(request_of(change), SetAttributes | SetXattr | RemoveXattr)
+                }
+        self._log.hand_out(changes)
+        group = group._replace(changes=group.changes | changes)
+        return plan._replace(group=group, permissions=permissions)
 
     async def _follow(self, group: Group, found: Found, place: Place) -> bool:
         """If others have moved the file that was saved, treat the save like a write in place. A

@@ -60,6 +60,8 @@ class Plan(NamedTuple):
     found: Found
     targets: dict[int, Attributes]
     linked: set[int]
+    permissions: Mapping[int, Mapping[str, Any]] = {}
+    """For some new files, the fields of a SetAttributes."""
 
 
 class GroupSender:
@@ -255,7 +257,9 @@ class GroupSender:
             if inode in plan.linked:
                 there = staged[inode].inode
                 atime_ns = self._tree.tables.inodes.require(inode).atime_ns
-                requests.append(SetAttributes(there, atime_ns=atime_ns))
+                requests.append(
+                    SetAttributes(there, atime_ns=atime_ns, **plan.permissions.get(inode, {}))
+                )
                 requests.append(Link(there, homes[place[0]], place[1]))
                 names[place[0]] += 1
             elif inode in plan.targets:

@@ -350,14 +350,8 @@ class Merger:
         if source is None or moved is None or moved.inode != self._numbers.there(change.target):
             await self._note_not_moved(request, change)
             return
-        if (
-            moved.kind is Kind.FILE
-            and self._is_changed(change.target, moved)
-            and self._is_used_later(old)
-            and not self._is_reordered(old, change.target)
-        ):  # so editors save files: the old one gets another name first
-            await self._files.contest(old, change.target)
-            self._left.add(change.target)
+        is_changed = moved.kind is Kind.FILE and self._is_changed(change.target, moved)
+        if is_changed and await self._leave_in_place(request, change, moved):
             return
         self._places.check_writable(request.parent, source)
         home = await self._places.home(request.new_parent)
@@ -372,6 +366,28 @@ class Merger:
             new = self._places.path(request.new_parent, request.new_name)
             detail = f"it was moved to {new} here, and others have moved that into it: it stays"
             self._places.report(Why.MOVED, old, detail)
+
+    async def _leave_in_place(
+        self, request: Rename, change: LoggedChange, moved: Attributes
+    ) -> bool:
+        """Whether a file that others have written keeps its old name, because the rename belongs to
+        a save or a removal. A backup that was kept becomes a file of its own."""
+        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        inode, known = change.target, self._tree.inode(change.target)
+        has_name = known is not None and known.links > 0
+        if self._is_reordered(old, inode):
+            return False
+        if not self._is_used_later(old):
+            if has_name or change.displaced:
+                return False
+            detail = "it was removed here, and others have changed it: it stays"
+            await self._note_stays(old, detail, inode, moved)
+            self._left.add(inode)
+            return True
+        await self._files.contest(old, inode)
+        if change.displaced or not (has_name and await self._files.back_up(inode, *new)):
+            self._left.add(inode)
+        return True
 
     async def _move(
         self, request: Rename, change: LoggedChange, source: int, home: int, moved: Attributes

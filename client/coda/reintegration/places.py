@@ -326,8 +326,10 @@ class Places:
 
     def conflict_name(self, parent: int, name: bytes, attempt: int, reserved: int = 0) -> bytes:
         """A name for this machine's version of a file: see `conflict_names.py`."""
-        date = datetime.fromtimestamp(self.now_ns // 10**9, UTC).date().isoformat()
         is_ref = git_directory_of(self._tree, parent) is not None
+        # Git may have packed an earlier copy of the same day, which a file of its name would hide.
+        form = "%Y-%m-%d-%H%M%S" if is_ref else "%Y-%m-%d"
+        date = datetime.fromtimestamp(self.now_ns // 10**9, UTC).strftime(form)
         return conflict_name(name, self._host, date, attempt, reserved=reserved, is_ref=is_ref)
 
     def moved(self, parent: int, name: bytes, to: tuple[int, bytes] | None) -> None:

@@ -144,14 +144,17 @@ class Withdrawals:
     def _withdraw(self, numbers: Collection[int], found: Mapping[Place, Any]) -> None:
         """Remove changes from the log, and show the servers' files under the names ``found``."""
         settled: dict[int, Base | None] = {}
+        for directory, _ in found:  # the new names give it a version that the servers never had
+            known = self._tree.inode(directory)
+            if known is not None and not self._log.touches(directory):
+                settled[directory] = Base(known.attributes())
         for number in sorted(numbers):
             settled |= self._log.done(number, self._log.change(number))
-        shown = {place: now for place, now in found.items() if not self._log.trails.at(place)}
-        for place in shown:
-            self._tree.set_name(*place, 0)
+        for place, now in found.items():
+            if not self._log.trails.at(place):
+                self._tree.set_name(*place, 0)
+                if now is not None:
+                    self._tree.others_made(*place, self._numbers.from_servers(now))
         self._settle(settled)
-        for place, now in shown.items():
-            if now is not None:
-                self._tree.others_made(*place, self._numbers.from_servers(now))
         self._journal.commit()
         self._servers.corrected(sorted({directory for directory, _ in found}))

@@ -120,3 +120,43 @@ async def test_names_that_are_swapped_are_no_save(autojump_clock, two):
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"g", G: b"F"}
         assert not anna.conflicts()
+
+
+@each_way
+async def test_a_save_keeps_the_mode_that_others_have_set(autojump_clock, two, way):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, WAYS[way](b"new"))
+        if way != "in place":
+            await anna.chmod(F, 0o644)  # editors copy the old mode
+        await bert.chmod(F, 0o600)
+        await anna.come_back()
+        assert await bert.tree() == {F: b"new", **backup(way)}
+        assert (await bert.look(F)).mode == (await anna.look(F)).mode == 0o600
+
+
+async def test_a_version_that_was_put_aside_keeps_its_name(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, [("move", F, G), ("put", F, b"anna")])
+        await bert.put(F, b"bert")
+        await anna.come_back()
+        (conflict,) = anna.conflicts()
+        assert (
+            await anna.tree()
+            == await bert.tree()
+            == {F: b"bert", G: b"old", conflict.ours: b"anna"}
+        )
+
+
+async def test_a_file_that_was_saved_and_removed_stays_under_its_name(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, [*back_up(b"anna"), ("remove", F)])
+        await bert.put(F, b"bert")
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"bert"}
+        assert [(one.kind, one.path) for one in anna.conflicts()] == [("remove/update", F)]

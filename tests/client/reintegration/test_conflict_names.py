@@ -1,0 +1,38 @@
+"""The names of conflict copies."""
+
+import subprocess
+
+import pytest
+from tidefs.client.coda.reintegration.conflict_names import conflict_name
+from tidefs.fs.limits import NAME_MAX_BYTES
+
+
+@pytest.mark.parametrize("name", [b"main", b"v1.2", b"x" * 255])
+def test_a_copy_of_a_reference_is_a_valid_reference(name):
+    copy = conflict_name(name, "my host..lan", "2026-12-21-143005", 2, is_ref=True)
+    assert len(copy) <= NAME_MAX_BYTES
+    subprocess.run(["git", "check-ref-format", b"refs/heads/" + copy], check=True)
+
+
+def test_bytes_that_are_not_utf_8_stay():
+    assert conflict_name(b"caf\xe9.txt", "h", "d", 1) == b"caf\xe9 (conflict, h d).txt"
+
+
+def test_a_long_name_keeps_whole_characters_and_space_for_a_suffix():
+    copy = conflict_name("é".encode() * 127, "h", "d", 1, reserved=len("-journal"))
+    assert len(copy + b"-journal") <= NAME_MAX_BYTES
+    assert copy.decode().endswith("é (conflict, h d)")
+
+
+async def test_copies_in_a_git_directory_differ_by_the_time(autojump_clock, two):
+    async with two() as (anna, bert):
+        for directory in ("/g", "/g/objects", "/g/refs"):
+            await anna.mkdir(directory)
+        for path in ("/g/HEAD", "/g/refs/main"):
+            await anna.put(path, b"base")
+        await anna.leave()
+        await anna.put("/g/refs/main", b"anna")
+        await bert.put("/g/refs/main", b"bert")
+        await anna.come_back()
+        (conflict,) = anna.conflicts()
+        assert conflict.ours.startswith("/g/refs/main.conflict-anna-2023-11-14-2213")
