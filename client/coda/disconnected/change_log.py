@@ -347,6 +347,7 @@ class ChangeLog:
         new = Base(attributes, parent, name, known, sent_version=base.sent_version)
         if attributes.data_version == base.attributes.data_version:
             new = replace(new, sent_at=base.sent_at, sent_bytes=base.sent_bytes)
+            new = replace(new, is_placeholder=base.is_placeholder)
         self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
@@ -371,6 +372,13 @@ class ChangeLog:
         base = self.base(inode)
         if base is not None:
             new = replace(base, sent_version=version)
+            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def was_created(self, inode: int) -> None:
+        """A batch has created an inode, perhaps without its bytes."""
+        base = self.base(inode)
+        if base is not None and self.stores(inode) and not base.attributes.size:
+            new = replace(base, is_placeholder=True)
             self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def sends_as(self, file: NewFile) -> None:

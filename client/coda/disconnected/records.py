@@ -99,7 +99,7 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     have. ``xattrs``: its extended attributes, as far as they were known. ``sent_at`` and
     ``sent_bytes``: what this machine has appended to a file may be there already, at this position:
     the answer was lost. ``sent_version``: the data version, here, of the bytes that the servers
-    have got last.
+    have got last. ``is_placeholder``: a batch has created the file, and its bytes are still logged.
     """
 
     attributes: Attributes
@@ -109,6 +109,7 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     sent_at: int = 0
     sent_bytes: int = 0
     sent_version: int = 0
+    is_placeholder: bool = False
 
 
 class PartialUpload(msgspec.Struct, array_like=True, frozen=True):

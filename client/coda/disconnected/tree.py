@@ -153,6 +153,10 @@ class Tree:
             former = place
         return former
 
+    def names_of(self, inode: int) -> list[tuple[int, bytes]]:
+        """The known names of an inode, each with its directory."""
+        return [one for one in self._places(inode) if self.tables.names.resolve(*one) == inode]
+
     def _places(self, inode: int) -> Iterator[tuple[int, bytes]]:
         for key, _ in self.kv.scan(keys.numbered(records.PLACE, inode)):
             yield int.from_bytes(key[9:17], "big"), key[17:]

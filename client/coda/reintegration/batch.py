@@ -232,7 +232,9 @@ class Batches:
         """A change, and what must go with it unless it is ``taken`` by a unit before; None: it must
         go alone."""
         request = request_of(change)
-        if change.is_unclear or number in self._alone or not isinstance(request, LOGGED):
+        # A new file goes alone if its bytes must: then it gets its name only together with them.
+        is_alone = not self._alone.isdisjoint((number, *self._log.trails.of(change.made).stores))
+        if change.is_unclear or is_alone or not isinstance(request, LOGGED):
             return None
         is_ordinary = self.limits is None or self.limits.is_ordinary(number, change)
         file = request.inode if isinstance(request, Publish) else change.made
@@ -567,6 +569,8 @@ class Batches:
             if refused[at].code not in MISSED or number in self._refused:
                 self._alone.add(number)
             self._refused.add(number)
+        for change in done:
+            self._log.was_created(change.made)
         self._finish(settled)
 
     async def _group_applied(

@@ -52,7 +52,7 @@ from .claims import Claims
 from .files import CHANGED_TOO, REMOVED, TAKEN, Files
 from .owners import create_inode
 from .places import Made, Places, is_directory
-from .refusals import report_refused
+from .refusals import Refusals
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
 
@@ -102,6 +102,7 @@ class Merger:
         )
         self.places = self._places
         self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
+        self._refusals = Refusals(self._remote, claims, uploads, self._places, local, numbers)
         self._waits_for_room = ROOM_PATIENCE_S
         self._left: set[int] = set()
         """Files that stay with others, though they were moved here."""
@@ -124,6 +125,8 @@ class Merger:
         it. TideError: it must be tried again."""
         request = request_of(change)
         self._places.now_ns = change.time_ns
+        if await self._refusals.follows_refusal(request, change):
+            return False
         attempt = 0
         while True:
             try:
@@ -137,7 +140,7 @@ class Merger:
                     continue
                 attempt += 1
                 if error.code not in OUTDATED or attempt == ATTEMPTS_MAX:
-                    await report_refused(self._places, self._uploads, request, change, error)
+                    await self._refusals.report(request, change, error)
                     return False
                 await trio.sleep(PAUSE_MS / 1000 * 2**attempt)
             else:

@@ -29,6 +29,8 @@ from .remote import Remote
 NOWHERE = 0
 """Stands for a directory that is not known."""
 MADE_AGAIN = "others have removed this directory; it was made again for what was changed in it here"
+_FINAL = frozenset({Code.OVER_QUOTA, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
+"""The refusals after which a change is not tried again."""
 
 
 class Made(NamedTuple):
@@ -272,11 +274,13 @@ class Places:
         home = await self.home(parent)
         place = parent, name
         there = await self._remote.lookup(home, self._log.name_there(parent, name))
-        was_absent = there is None
-        if there is None:
+        # A directory that the servers never had is on the list already, as refused.
+        was_removed = there is None and not self._numbers.is_only_here(directory)
+        number = 0
+        if was_removed:
             path, at = self.path(*place), self.there(place)
             early = Conflict(Why.UPDATE_REMOVE, path, path, MADE_AGAIN, self.now_ns)
-            self._conflicts.add(replace(early, place=at, our_place=at))
+            number = self._conflicts.add(replace(early, place=at, our_place=at))
             self._commit()  # once it exists, nobody can tell that it was removed
         if there is None or there.kind is not Kind.DIRECTORY:
             known = self._tree.inode(directory)
@@ -286,9 +290,15 @@ class Places:
                 reply = await create_inode(self._meta, MakeDirectory(home, free, mode, uid, gid))
                 return reply.attributes
 
-            made = await self.made(parent, home, name, make, is_directory)
+            try:
+                made = await self.made(parent, home, name, make, is_directory)
+            except TideError as error:
+                if error.code in _FINAL and self._conflicts.resolved(number):
+                    detail = f"others have removed it, and it could not be created again: {error}"
+                    self.report(Why.REFUSED, place, detail, redo=self.redo(Action.MKDIR, directory))
+                raise
             there = made.attributes
-            if was_absent or made.name != name:
+            if was_removed or made.name != name:
                 self.report(Why.UPDATE_REMOVE, place, MADE_AGAIN, ours=made)
         self._numbers.add(directory, there.inode)
         self._tree.not_complete(directory)

@@ -4,8 +4,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Kind
-from ....fs.errors import TideError
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import INLINE_MAX_BYTES
 from ....fs.messages.meta import (
     Change,
     Create,
@@ -21,10 +22,16 @@ from ....fs.messages.meta import (
     SetXattr,
     Unlink,
 )
+from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.conflicts import Kind as Why
+from ..disconnected.inode_numbers import Numbers
+from ..disconnected.local import Local
+from ..disconnected.logged import Place, directories_of, place_freed_by, request_of, subject_of
 from ..disconnected.records import LoggedChange
+from .claims import Claims
 from .places import Places
+from .remote import UNREACHABLE, Remote
 from .upload import Uploads
 
 _SAID = {
@@ -38,29 +45,153 @@ _SAID = {
     SetAttributes: "its attributes could not be changed",
     SetXattr: "its extended attributes could not be changed",
     RemoveXattr: "its extended attributes could not be changed",
-    Publish: "what was written could not be stored",
 }
 
 
-async def report_refused(
-    places: Places, uploads: Uploads, request: Change[Any], change: LoggedChange, error: TideError
-) -> None:
-    """Put a change on the list of conflicts, and keep its bytes."""
-    detail = f"{_SAID[type(request)]}: {error}"
-    if isinstance(request, Publish):
-        inode = request.inode
-        kept = await uploads.keep(inode)
-        places.report_kept(places.place(inode), detail, inode, kept, places.based_on(inode))
-        return
-    if isinstance(request, SetAttributes | SetXattr | RemoveXattr):
-        places.report(Why.REFUSED, places.place_of(request.inode), detail)
-        return
-    named: Any = request
-    place = named.parent, named.name
-    if change.made:
-        places.refused(change.made, place)
-    theirs = places.based_on(change.target)
-    places.report(Why.REFUSED, place, detail, theirs=theirs, redo=_redo(places, request, change))
+class Refusals:
+    """The refusals of one session.
+
+    A new file or symbolic link that is refused has one entry, under the name that it has on this
+    machine after all logged changes. The servers keep no name of it.
+    """
+
+    def __init__(
+        self,
+        remote: Remote,
+        claims: Claims,
+        uploads: Uploads,
+        places: Places,
+        local: Local,
+        numbers: Numbers,
+    ) -> None:
+        self._remote = remote
+        self._claims = claims
+        self._uploads = uploads
+        self._places = places
+        self._log, self._tree = local.log, local.tree
+        self._numbers = numbers
+        self._errors: dict[int, TideError] = {}
+        """Why the creation of an inode was refused."""
+
+    async def follows_refusal(self, request: Change[Any], change: LoggedChange) -> bool:
+        """Whether a change is of an inode whose creation was refused. Such a change is not sent:
+        the entry of the inode covers it, or it gets its own."""
+        inode = subject_of(change, request)
+        if change.made or not self._numbers.is_only_here(inode):
+            return False
+        error, known = self._errors.get(inode), self._tree.inode(inode)
+        if known is None or (error is None and self._uploads.has(inode)):
+            return False
+        if isinstance(request, Publish):
+            if error is None or not self._uploads.has(inode):
+                return False
+            await self._keep(inode, error)
+        elif isinstance(request, SetXattr | RemoveXattr):
+            detail = f"{_SAID[SetXattr]}: the servers have refused to create it"
+            self._places.report(Why.REFUSED, self._final_place(inode), detail)
+        elif isinstance(request, Link | Rename) and known.kind is not Kind.DIRECTORY:
+            if isinstance(request, Rename) and request.flags & RenameFlags.EXCHANGE:
+                return False
+            for directory in directories_of(request):
+                self._tree.not_complete(directory)
+        elif not isinstance(request, SetAttributes):
+            return False
+        return True
+
+    async def report(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
+        """Put a change on the list of conflicts, and keep its bytes."""
+        if isinstance(request, Publish):
+            if await self._remove_placeholder(request.inode):
+                self._report_other_names(request.inode, error)
+            await self._keep(request.inode, error)
+            return
+        places, detail = self._places, f"{_SAID[type(request)]}: {error}"
+        if isinstance(request, SetAttributes | SetXattr | RemoveXattr):
+            places.report(Why.REFUSED, places.place_of(request.inode), detail)
+            return
+        named: Any = request
+        place, theirs = (named.parent, named.name), places.based_on(change.target)
+        if change.made:
+            places.refused(change.made, place)
+            self._errors[change.made] = error
+        if isinstance(request, Create | MakeSymlink):
+            place = self._final_place(change.made)
+            theirs = self._replaced(change.made, place)
+            self._report_other_names(change.made, error)
+        places.report(
+            Why.REFUSED, place, detail, theirs=theirs, redo=_redo(places, request, change)
+        )
+
+    async def _keep(self, inode: int, error: TideError) -> None:
+        places, known = self._places, self._tree.inode(inode)
+        if self._numbers.is_only_here(inode):
+            place = self._final_place(inode)
+            replaces = self._replaced(inode, place)
+        else:
+            place, replaces = places.place(inode), places.based_on(inode)
+        size = "" if known is None else f" ({format_size(known.size)})"
+        detail = f"what was written{size} could not be stored: {error}"
+        if error.code is Code.OVER_QUOTA and known is not None and known.size > INLINE_MAX_BYTES:
+            detail += " (including any part of the file that was sent)"
+        places.report_kept(place, detail, inode, await self._uploads.keep(inode), replaces)
+
+    def _final_place(self, inode: int) -> Place:
+        return next(iter(self._tree.names_of(inode)), None) or self._places.place(inode)
+
+    def _replaced(self, inode: int, place: Place) -> Attributes | None:
+        """The version on the servers that a logged rename of an inode to a place replaces."""
+        for change in map(self._log.change, self._log.trails.of(inode).own):
+            request = request_of(change)
+            if isinstance(request, Rename) and (request.new_parent, request.new_name) == place:
+                return self._places.based_on(change.displaced)
+        return None
+
+    def _report_other_names(self, inode: int, error: TideError) -> None:
+        first, *others = self._tree.names_of(inode) or [self._places.place(inode)]
+        for place in others:
+            detail = f"it could not be created as another name of {self._places.path(*first)}"
+            self._places.report(Why.REFUSED, place, f"{detail}: {error}")
+
+    async def _remove_placeholder(self, inode: int) -> bool:
+        """Remove the empty file that a batch has created for refused bytes, unless others have
+        written, moved or linked it; whether it is removed."""
+        base = self._log.base(inode)
+        if base is None or not base.is_placeholder:
+            return False
+        own = (request_of(self._log.change(at)) for at in self._log.trails.of(inode).own)
+        places = {
+            (base.parent, base.name),
+            *self._tree.names_of(inode),
+            *filter(None, map(place_freed_by, own)),
+        }
+        known = [one for one in sorted(places) if not self._numbers.is_only_here(one[0])]
+        try:
+            if not await self._unlink_all(inode, base.attributes, known):
+                return False
+        except TideError as error:
+            if error.code in UNREACHABLE or error.code is Code.LAYOUT_CHANGED:
+                raise
+            return False  # the entry of the refused bytes names the empty file
+        self._numbers.add(inode, inode)
+        self._numbers.not_there(inode)
+        return True
+
+    async def _unlink_all(self, inode: int, empty: Attributes, places: list[Place]) -> bool:
+        there = self._numbers.there
+        names = [(there(one[0]), self._log.name_there(*one)) for one in places]
+        async with self._claims.on({there(inode), *(directory for directory, _ in names)}):
+            now = await self._remote.attributes(inode)
+            if now is None or now.size or now.data_version != empty.data_version:
+                return False
+            found = [(name, await self._remote.lookup(*name)) for name in names]
+            own = [name for name, one in found if one is not None and one.inode == now.inode]
+            if len(own) != now.links:
+                return False
+            for name in own:
+                await self._claims.send(Unlink(*name))
+        for directory, _ in places:
+            self._tree.not_complete(directory)
+        return True
 
 
 def _redo(places: Places, request: Change[Any], change: LoggedChange) -> Redo | None:

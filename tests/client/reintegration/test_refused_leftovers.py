@@ -1,7 +1,9 @@
 """After a refusal, every client reads the version that the servers have."""
 
 import pytest
+from tidefs.client.coda.reintegration.refusals import Refusals
 from tidefs.fs.messages.volumes import Settings, SetVolume
+from tidefs.fs.process.quantities import format_size
 
 from .test_merge_refused import LARGE, kept
 
@@ -71,3 +73,81 @@ async def test_a_late_write_to_a_file_whose_creation_was_refused_is_kept(autojum
         await file.close()
         await anna.come_back()
         assert b"late" + LARGE[4:] in [kept(anna, one) for one in anna.conflicts() if one.ours]
+
+
+SIZES = pytest.mark.parametrize("content", [b"x" * 3_000, LARGE * 20], ids=["inline", "staged"])
+
+
+def refusals(laptop):
+    assert {one.kind for one in laptop.conflicts()} == {"refused"}, laptop.conflicts()
+    return {one.path: one for one in laptop.conflicts()}
+
+
+@SIZES
+async def test_a_refused_new_file_leaves_no_empty_file(autojump_clock, two, content):
+    async with two() as (anna, bert):
+        await anna.put("/empty", b"")
+        await anna.leave()
+        await anna.put("/empty", content)
+        await anna.put("/new", content)
+        await anna.put("/fits", b"fits")
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {"/empty": b"", "/fits": b"fits"}
+        listed = refusals(anna)
+        assert len(anna.conflicts()) == 2
+        assert kept(anna, listed["/new"]) == kept(anna, listed["/empty"]) == content
+        assert listed["/new"].their_version is None
+        assert format_size(len(content)) in listed["/new"].detail
+
+
+@SIZES
+async def test_a_refused_new_file_is_listed_under_its_last_names(autojump_clock, two, content):
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/new", content)
+        await anna.mkdir("/d")
+        await anna.move("/new", "/d/moved")
+        await anna.link("/d/moved", "/d/other")
+        await anna.chmod("/d/moved", 0o750)
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {"/d": None}
+        listed = refusals(anna)
+        assert len(anna.conflicts()) == 2
+        assert (kept(anna, listed["/d/moved"]), listed["/d/moved"].redo.mode) == (content, 0o750)
+        assert "another name of /d/moved" in listed["/d/other"].detail
+
+
+async def test_an_empty_file_that_others_have_written_stays(autojump_clock, two, monkeypatch):
+    report = Refusals.report
+
+    async def after_a_write(*arguments):
+        await bert.put("/new", b"bert")
+        await report(*arguments)
+
+    monkeypatch.setattr(Refusals, "report", after_a_write)
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/new", b"x" * 3_000)
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await bert.tree() == {"/new": b"bert"}
+        assert kept(anna, refusals(anna)["/new"]) == b"x" * 3_000
+
+
+@pytest.mark.parametrize("was_removed", [False, True])
+async def test_a_refused_directory_is_not_reported_as_created(autojump_clock, two, was_removed):
+    async with two() as (anna, bert):
+        if was_removed:
+            await anna.mkdir("/d")
+        await anna.leave()
+        await (bert.remove("/d") if was_removed else anna.mkdir("/d"))
+        await anna.put("/d/file", b"anna")
+        await anna.symlink("/link", b"d")
+        await anna.move("/link", "/d/link")
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {}
+        actions = sorted((one.path, one.redo.action) for one in anna.conflicts())
+        assert actions == [("/d", "mkdir"), ("/d/file", "write"), ("/d/link", "symlink")]
