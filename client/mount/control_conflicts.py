@@ -14,6 +14,7 @@ from ...fs.messages.mount import (
     ConflictEntries,
     ConflictEntry,
     ConflictState,
+    CreateRefused,
     InspectConflict,
     ListConflicts,
     NamesChanged,
@@ -21,7 +22,7 @@ from ...fs.messages.mount import (
     SettleConflict,
 )
 from ..client import Disconnection
-from ..coda.disconnected.conflicts import Conflict
+from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.salvage import ASIDE
 from ..coda.resolution.inspection import Inspector, Versions, shown
 from ..coda.resolution.locator import Locator
@@ -46,6 +47,7 @@ class ConflictControl:
             SettleConflict: self._settle,
             InspectConflict: self._inspect,
             ChangeNames: self._change_names,
+            CreateRefused: self._create_refused,
             ReplaceContent: self._replace_content,
         }
 
@@ -80,11 +82,17 @@ class ConflictControl:
     async def _change_names(self, request: ChangeNames) -> NamesChanged:
         return NamesChanged(await self._parts().guarded.change_names(request.changes))
 
+    async def _create_refused(self, request: CreateRefused) -> NamesChanged:
+        redo = self._conflict(request.number).redo
+        if redo is None or redo.action not in (Action.WRITE, Action.MKDIR, Action.SYMLINK):
+            raise TideError(Code.INVALID, f"conflict {request.number} is no refused creation")
+        return NamesChanged(await self._parts().guarded.create(request.name, redo))
+
     async def _replace_content(self, request: ReplaceContent) -> Done:
         directory, _, name = request.source.partition("/")
         if directory != ASIDE or "/" in name:
             raise TideError(Code.INVALID, f"{request.source} is not a file in {ASIDE}/")
-        await self._parts().guarded.replace_content(request.file, request.source)
+        await self._parts().guarded.replace_content(request.file, request.source, request.mtime_ns)
         return Done()
 
     def _conflict(self, number: int) -> Conflict:

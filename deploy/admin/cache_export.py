@@ -7,6 +7,8 @@ from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 
+from ...client.coda.disconnected.conflicts import Conflict
+from ...client.coda.disconnected.inode_numbers import Numbers
 from ...client.coda.disconnected.logged import request_of
 from ...client.coda.disconnected.records import LoggedChange
 from ...client.coda.disconnected.salvage import ASIDE
@@ -34,6 +36,7 @@ class Export:
         self.size_bytes = 0
         self.problems: list[str] = []
         self._contents = CacheContents(folder)
+        self._numbers = Numbers(self._contents.journal.tree.kv)
         self._directory = ExportDirectory(destination)
         self._report = report
         self._lines: list[str] = []
@@ -111,7 +114,10 @@ class Export:
     def _copy_one(self, file: UnsentFile, names: list[bytes]) -> bool:
         """False: the source does not exist."""
         known = self._contents.journal.tree.inode(file.inode) if file.inode else None
-        mode = 0o600 | (0 if known is None else known.mode & 0o777)
+        conflict = self._conflict_of(file)
+        redo = None if conflict is None else conflict.redo
+        recorded = redo or known
+        mode = 0o600 | (0 if recorded is None else recorded.mode & 0o777)
         with ExitStack() as stack:
             source = None
             if file.source:
@@ -128,6 +134,8 @@ class Export:
                 copy_sparse(source, target)
                 is_logged = known is not None and file.origin is Origin.CLOSED
                 mtime_ns = known.mtime_ns if known and is_logged else os.fstat(source).st_mtime_ns
+                if redo is not None and redo.mtime_ns is not None:
+                    mtime_ns = redo.mtime_ns
                 os.utime(target, ns=(mtime_ns, mtime_ns))
             size_bytes = os.fstat(target).st_size
         self.files += 1
@@ -139,16 +147,22 @@ class Export:
         """Where a file goes in the destination."""
         if file.origin is not Origin.ASIDE:
             return self._names(file.inode)
-        journal = self._contents.journal
         own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{ASIDE}/"))]
-        told = (one.path for one in journal.conflicts if one.ours == file.source)
-        path = next(told, "/")
-        if not file.inode or path == "/":
+        conflict, tree = self._conflict_of(file), self._contents.journal.tree
+        if not file.inode or conflict is None or conflict.path == "/":
             return own_name  # the inode number may be one of another cluster
         names = self._names(file.inode)
-        if names[0] == UNNAMED and path.startswith("/"):
-            return [FILES, *os.fsencode(path).split(b"/")[1:]]
+        if conflict.place is not None and not tree.names_of(file.inode):
+            directory = self._numbers.here(conflict.place.directory)
+            names = [*self._names(directory), *conflict.place.name.split(b"/")]
+        if names[0] == UNNAMED and conflict.path.startswith("/"):
+            return [FILES, *os.fsencode(conflict.path).split(b"/")[1:]]
         return names
+
+    def _conflict_of(self, file: UnsentFile) -> Conflict | None:
+        """The conflict whose bytes a file has."""
+        conflicts = self._contents.journal.conflicts if file.origin is Origin.ASIDE else []
+        return next((one for one in conflicts if one.ours == file.source), None)
 
     def _names(self, inode: int) -> list[bytes]:
         """The path of an inode, with the exact bytes of its names."""

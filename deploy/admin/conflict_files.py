@@ -10,10 +10,11 @@ import shutil
 import stat
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
+from ...client.coda.disconnected.conflicts import Action
 from ...client.coda.disconnected.salvage import ASIDE
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
@@ -22,9 +23,11 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.mount import (
     ChangeNames,
     ConflictState,
+    CreateRefused,
     InspectConflict,
     Located,
     NameChange,
+    RefusedChange,
     ReplaceContent,
 )
 from ..exits import Exit, Failure
@@ -95,11 +98,43 @@ class ConflictFiles:
         if is_sticky and os.geteuid() not in (0, parent.st_uid, path.lstat().st_uid):
             raise OSError(errno.EPERM, os.strerror(errno.EPERM), str(path))
 
-    def replace_content(self, file: Located, source: Path, cache: str) -> None:
-        """Give a file the bytes of another one, atomically and under all of its names."""
-        _check_access(self.path(file), os.W_OK)
+    def create(self, number: int, name: Located, change: RefusedChange | None) -> None:
+        """Create the inode of a refused change, without bytes. None: a file of which nothing is
+        recorded."""
+        self._check_may_change(name)
+        if change is not None and self.ask(CreateRefused(number, name)).is_applied:
+            return
+        path, action = self.path(name), Action.WRITE if change is None else change.action
+        if change is not None and action == Action.SYMLINK:
+            os.symlink(change.link, path)
+        elif action == Action.MKDIR:
+            path.mkdir(0o700)
+        else:
+            path.touch(0o600, exist_ok=False)
+        try:
+            if change is not None:
+                _restore_attributes(path, change)
+            self.sync_parent(name)
+        except OSError:
+            with suppress(OSError):
+                (os.rmdir if action == Action.MKDIR else os.unlink)(path)
+            raise
+
+    def replace_content(
+        self,
+        file: Located,
+        source: Path,
+        cache: str,
+        *,
+        mtime_ns: int | None = None,
+        is_new: bool = False,
+    ) -> None:
+        """Give a file the bytes of another one, atomically and under all of its names. ``is_new``:
+        the caller has created the file, which permits writing whatever its mode is."""
+        if not is_new:
+            _check_access(self.path(file), os.W_OK)
         with _in_cache(source, Path(cache, ASIDE)) as name:
-            self.ask(ReplaceContent(file, f"{ASIDE}/{name}"))
+            self.ask(ReplaceContent(file, f"{ASIDE}/{name}", mtime_ns))
 
     def sync_parent(self, name: Located) -> None:
         """Make the changes in a directory durable, and raise the error of a refused one."""
@@ -122,6 +157,16 @@ class ConflictFiles:
                 raise
             return False  # it is not cached, so no process of this machine has it open
         return bool(found[0] != fcntl.F_UNLCK)
+
+
+def _restore_attributes(path: Path, change: RefusedChange) -> None:
+    mode = change.mode
+    try:
+        os.lchown(path, change.uid, change.gid)
+    except PermissionError:  # the inode belongs to the user who resolves
+        mode &= ~(stat.S_ISUID | stat.S_ISGID)
+    if change.action != Action.SYMLINK:
+        path.chmod(mode)
 
 
 def _check_access(path: Path, mode: int) -> None:

@@ -3,6 +3,7 @@
 import os
 import shlex
 import shutil
+import stat
 import subprocess
 import tempfile
 from contextlib import suppress
@@ -204,10 +205,9 @@ class Resolution:
         self._check_idle(copy)
         before = self._their_companions()
         after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
-        keeps_inode = name.links > 1 or self._entry.kind == Why.REFUSED
         if name.inode == copy.inode:  # rename(2) would leave both names
             files.change_names([*before, NameChange(copy), *after])
-        elif keeps_inode and name.kind == copy.kind == Kind.FILE:
+        elif name.kind == copy.kind == Kind.FILE and self._keeps_inode(copy):
             files.change_names(before)
             files.replace_content(name, files.path(copy), state.cache)
             files.change_names([NameChange(copy), *after])
@@ -215,6 +215,18 @@ class Resolution:
             if Kind.DIRECTORY in (name.kind, copy.kind):
                 before, name = before + self._removal(name, f"{OURS} --force"), _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after])
+
+    def _keeps_inode(self, copy: Located) -> bool:
+        """Whether ``ours`` must replace the content of their file, and not the file."""
+        if self._state.name.links > 1 or self._entry.kind == Why.REFUSED:
+            return True
+        if self._entry.kind != Why.UPDATE_UPDATE:
+            return False
+        # A machine that is limited to one user cannot give a conflict copy the file's owner.
+        theirs, ours = self._name.stat(), self._files.path(copy).stat()
+        shared = stat.S_IWOTH | (stat.S_IWGRP if theirs.st_gid == ours.st_gid else 0)
+        is_shared = theirs.st_mode == ours.st_mode and bool(theirs.st_mode & shared)
+        return is_shared and theirs.st_uid != ours.st_uid
 
     def _their_companions(self) -> list[NameChange]:
         return [NameChange(one.theirs) for one in self._state.companions if one.theirs.inode]
@@ -252,21 +264,8 @@ class Resolution:
             return f"{self._name} exists"
         if name.inode:
             raise self._stays(f"{self._name} exists. Move it away")
-        if change.action == Action.MKDIR:
-            self._name.mkdir(0o700)
-        else:
-            os.symlink(change.link, self._name)
-        self._finish_new(change)
+        files.create(self._entry.number, name, change)
         return f"{self._name} is created"
-
-    def _finish_new(self, change: RefusedChange | None) -> None:
-        """Give a new inode the owner and mode that it had on this machine."""
-        if change is not None:
-            with suppress(PermissionError):  # then it belongs to the user who resolves
-                os.lchown(self._name, change.uid, change.gid)
-            if change.action != Action.SYMLINK:
-                self._name.chmod(change.mode)
-        self._files.sync_parent(self._state.name)
 
     def _write(self, change: RefusedChange | None) -> None:
         """Send the kept bytes. Without any, the refused file was empty."""
@@ -279,20 +278,20 @@ class Resolution:
         self._check_unchanged()
         self._check_idle(state.name)
         files.change_names(self._their_companions())
-        if state.name.inode:
-            if kept is not None:
-                files.replace_content(state.name, kept, state.cache)
+        is_new = not state.name.inode
+        if is_new:
+            files.create(self._entry.number, state.name, change)
+        if kept is None:
             return
-        self._name.touch(0o600, exist_ok=False)
+        mtime_ns = None if change is None else change.mtime_ns
         try:
-            files.sync_parent(state.name)
-            if kept is not None:
-                files.replace_content(self._new_file(), kept, state.cache)
+            file = self._new_file() if is_new else state.name
+            files.replace_content(file, kept, state.cache, mtime_ns=mtime_ns, is_new=is_new)
         except (OSError, TideError):
-            with suppress(OSError, TideError):
-                files.change_names([NameChange(self._new_file())])
+            if is_new:
+                with suppress(OSError, TideError):
+                    files.change_names([NameChange(self._new_file())])
             raise
-        self._finish_new(change)
 
     def _new_file(self) -> Located:
         file = self._files.inspect(self._entry.number).name

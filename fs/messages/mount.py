@@ -170,6 +170,7 @@ class RefusedChange(Message):
     gid: int
     link: bytes
     to: Located
+    mtime_ns: int | None = None
 
 
 class ConflictState(Message):
@@ -228,10 +229,20 @@ class ChangeNames(Request[NamesChanged]):
 @method(0x0514)
 class ReplaceContent(Request[Done]):
     """Atomically give a file the bytes of ``source``, a path relative to the cache directory.
-    LAYOUT_CHANGED if the file has another version."""
+    LAYOUT_CHANGED if the file has another version. ``mtime_ns``: None is the current time."""
 
     file: Located
     source: str
+    mtime_ns: int | None = None
+
+
+@method(0x0515)
+class CreateRefused(Request[NamesChanged]):
+    """Create the directory, symbolic link or empty file of a refused change under a free name, with
+    its recorded owner and mode."""
+
+    number: int
+    name: Located
 
 
 class HoardLine(Message):

@@ -36,8 +36,13 @@ def offline(cluster, *options):
 
 def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, stage):
     call("volume", "create", embedded.folder, "small", "--quota", "1MiB")
+    (office / "small" / "thesis").write_text("draft")
     point, large = offline(embedded), os.urandom(2 << 20)
-    (point / "small" / "thesis").write_bytes(large)
+    saved = point / "small" / "thesis.tmp"
+    saved.write_bytes(large)
+    saved.chmod(0o750)
+    os.utime(saved, (10**9, 10**9))
+    saved.rename(point / "small" / "thesis")
     for _ in range(2):  # the second command finds nothing left to send
         done = call("reconnect", point, check=False)
         assert done.returncode == Exit.PARTLY
@@ -54,7 +59,9 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
     (log,) = embedded.folder.glob("mounts/*laptop.log")
     assert f"'{point}/small/thesis'" in log.read_text()
     call("salvage", point, stage / "out")
-    assert (stage / "out" / "files" / "small" / "thesis").read_bytes() == large
+    exported = stage / "out" / "files" / "small" / "thesis"
+    assert exported.read_bytes() == large
+    assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o750, 10**9)
 
 
 def test_a_command_in_the_mount_reads_the_files_in_conflict(embedded, office, stage):

@@ -20,6 +20,8 @@ from tidefs.fs.messages.mount import NameChange
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
+from tidefs.tests.mount.test_coda_limited import offline_laptop
+from tidefs.tests.mount.test_limited_access import USER, as_user
 from tidefs.tests.released.source import unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
@@ -274,7 +276,6 @@ def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     assert listed["edited"]["file"] in desk.resolve(listed["edited"], "both")
     assert listed["needless"]["file"] in desk.resolve(listed["needless"], "theirs")
     desk.resolve("all", "ours")
-    (desk.there / "needless").unlink(missing_ok=True)
     desk.check({"old": LARGE, "new": LARGE, "edited": "later"})
     assert (desk.there / "new").stat().st_mode & 0o777 == 0o640
     assert [name for name, one in listed.items() if os.path.exists(one["file"])] == ["edited"]
@@ -296,6 +297,54 @@ def test_refused_changes_of_names_are_applied_again(desk):
     desk.resolve("all", "ours")
     ours = dict.fromkeys(("new", "made/deep/file", "link"), "ours")
     desk.check(ours | {"empty": "", "renamed": "base"})
+
+
+NEW_INODES = """
+umask 022; mkdir d; echo ours > d/file; touch -d @1000000000 d/file; ln -s d link; : > empty
+"""
+
+
+def check_new_inodes(directory):
+    found = {name: (directory / name).lstat() for name in ("d", "d/file", "link", "empty")}
+    assert {(one.st_uid, one.st_gid) for one in found.values()} == {(USER.pw_uid, USER.pw_gid)}
+    assert [one.st_mode & 0o777 for one in found.values()] == [0o755, 0o644, 0o777, 0o644]
+    assert ((directory / "d/file").read_text(), found["d/file"].st_mtime) == ("ours\n", 10**9)
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, is_offline):
+    cluster, name = standing.cluster, f"v{next(NAMES)}"
+    cluster.call("volume", "create", cluster.folder, name)
+    quota = ("quota", "set", cluster.folder, name, "--user", USER.pw_uid, "--files")
+    desk.here, desk.there = desk.point / name, desk.there.parent / name
+    desk.there.chmod(0o777)
+    as_user("echo base > first", desk.there)
+    cluster.call(*quota, 1)
+    desk.leave()
+    as_user(NEW_INODES, desk.here)
+    assert desk.come_back().keys() == {"d", "d/file", "link", "empty"}
+    assert "quota" in desk.resolve("all", "ours", code=1)
+    assert os.listdir(desk.there) == ["first"]
+    cluster.call(*quota, "none")
+    if is_offline:
+        desk.leave()
+    desk.resolve("all", "ours")
+    assert desk.come_back() == {}
+    check_new_inodes(desk.there)
+
+
+def test_root_resolves_for_a_machine_that_is_limited_to_a_user(embedded):
+    office, laptop, _ = offline_laptop(embedded, "--volume", "projects", "--user", USER.pw_name)
+    desk = Desk(laptop.point, laptop.point, office)
+    as_user("echo ours > both", desk.here)
+    as_user(NEW_INODES, desk.here / "gone")
+    write(office, "theirs", "both")
+    (office / "gone").chmod(0o555)
+    desk.come_back()
+    (office / "gone").chmod(0o777)
+    desk.resolve("all", "ours")
+    check_new_inodes(office / "gone")
+    assert ((office / "both").read_text(), (office / "both").stat().st_uid) == ("ours\n", 0)
 
 
 INSERT_AND_DIE = """

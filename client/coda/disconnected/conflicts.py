@@ -57,7 +57,8 @@ class Action(StrEnum):
 
 class Redo(msgspec.Struct, array_like=True, frozen=True):
     """A refused change. ``mode``, ``uid`` and ``gid``: of a new inode. ``link``: the target of a
-    symbolic link. ``to``: the new name of a rename, and ``replaces``: what had that name."""
+    symbolic link. ``to``: the new name of a rename, and ``replaces``: what had that name.
+    ``mtime_ns``: of written bytes; None: it is not recorded."""
 
     action: str
     mode: int = 0
@@ -66,6 +67,7 @@ class Redo(msgspec.Struct, array_like=True, frozen=True):
     link: bytes = b""
     to: Place | None = None
     replaces: Attributes | None = None
+    mtime_ns: int | None = None
 
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True):

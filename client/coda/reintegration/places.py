@@ -132,7 +132,9 @@ class Places:
     def redo(self, action: Action, inode: int) -> Redo | None:
         """How to create an inode of this machine again; None: it was removed since."""
         known = self._tree.inode(inode)
-        return None if known is None else Redo(action, known.mode, known.uid, known.gid)
+        if known is None:
+            return None
+        return Redo(action, known.mode, known.uid, known.gid, mtime_ns=known.mtime_ns)
 
     def based_on(self, inode: int) -> Attributes | None:
         """The version on the servers that this machine has changed, with their inode number."""

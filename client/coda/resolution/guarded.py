@@ -7,7 +7,18 @@ from typing import Any
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
-from ....fs.messages.meta import Change, GetAttributes, RemoveDirectory, Rename, RenameFlags, Unlink
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    GetAttributes,
+    MakeDirectory,
+    MakeSymlink,
+    RemoveDirectory,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    Unlink,
+)
 from ....fs.messages.mount import Located, NameChange
 from ....fs.ports.disk import Disk
 from ...servers.interface import MetaServers
@@ -15,8 +26,10 @@ from ...vfs.vfs import Vfs
 from ...wholefile.container import Container, pieces
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
+from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
 from ..reintegration.claims import Claims
+from ..reintegration.owners import create_inode
 from ..reintegration.reintegration import OpenCourier
 from .digests import lookup
 from .inspection import shown
@@ -78,15 +91,38 @@ class Guarded:
         flags = RenameFlags.NONE if target.inode else RenameFlags.NOREPLACE
         return Rename(*place, there(target.directory), target.name, flags)
 
+    async def create(self, name: Located, redo: Redo) -> bool:
+        """See ``CreateRefused``. One request sets owner and mode, so the owner's quota applies, and
+        a refusal leaves nothing behind."""
+        if self._servers.emulates:
+            return False
+        place, owner = (
+            (self._servers.numbers.there(name.directory), name.name),
+            (redo.uid, redo.gid),
+        )
+        request: Change[Any]
+        if redo.action == Action.MKDIR:
+            request = MakeDirectory(*place, redo.mode, *owner)
+        elif redo.action == Action.SYMLINK:
+            request = MakeSymlink(*place, redo.link, *owner)
+        else:
+            request = Create(*place, Kind.FILE, redo.mode, *owner, 0, True, False)
+        with self._servers.needs_servers(shown(name.path)):
+            async with self._open_courier() as core:
+                made = (await create_inode(core.meta, request)).attributes
+                if redo.mtime_ns is not None:
+                    await core.meta.call(SetAttributes(made.inode, mtime_ns=redo.mtime_ns))
+        return True
+
     # --- bytes
 
-    async def replace_content(self, target: Located, source: str) -> None:
+    async def replace_content(self, target: Located, source: str, mtime_ns: int | None) -> None:
         """See ``ReplaceContent``. Offline the new content is logged, with its base version."""
         container = self._containers.make(target.inode, target.data_version)
         container.version_size = target.size
         try:
             await self._fill(container, source)
-            await self._publish(container, target)
+            await self._publish(container, target, mtime_ns)
         except BaseException:
             self._containers.settle(container, 0, None)  # of no version, so it is deleted
             raise
@@ -102,7 +138,7 @@ class Guarded:
         finally:
             file.close()
 
-    async def _publish(self, container: Container, target: Located) -> None:
+    async def _publish(self, container: Container, target: Located, mtime_ns: int | None) -> None:
         now = (await self._servers.call(GetAttributes(target.inode))).attributes
         if now.kind is not Kind.FILE or not now.links or now.data_version != target.data_version:
             raise _changed(target)
@@ -110,7 +146,8 @@ class Guarded:
         if newest is not None and newest.changed:
             raise TideError(Code.LAYOUT_CHANGED, f"a program is writing to {shown(target.path)}")
         # Not by ``Container.write``: a restart would adopt the partial content of a changed file.
-        container.changed, container.mtime_ns = True, self._core.clock.wall_ns()
+        container.changed = True
+        container.mtime_ns = self._core.clock.wall_ns() if mtime_ns is None else mtime_ns
         file = self._core.files.get(now)
         self._core.files.opened(file)
         try:

@@ -93,7 +93,7 @@ class Inspector:
             if to.attributes is not None:
                 changes += self._changes("the target of the rename", to, redo.replaces)
             refused = RefusedChange(
-                redo.action, redo.mode, redo.uid, redo.gid, redo.link, to.located()
+                redo.action, redo.mode, redo.uid, redo.gid, redo.link, to.located(), redo.mtime_ns
             )
         ours_at = None if copy is None else copy.located()
         return ConflictState(
