@@ -104,7 +104,8 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
     linking the old file to the name of its backup."""
     place = place_freed_by(request)
     if isinstance(request, Create):
-        place = tree.place(change.made)
+        made = change.made
+        place = tree.place(made) if _has_name(tree, made) else _first_replaced(log, made)
     elif isinstance(request, Link) and (base := log.base(request.inode)) is not None:
         place = base.parent, base.name
     elif isinstance(request, Rename) and change.displaced and not _has_name(tree, change.target):
@@ -120,6 +121,14 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
     if any(map(log.is_renamed, requests)) or any(one.is_unclear for one in group.changes.values()):
         return None  # the rules for single changes have begun with it
     return group
+
+
+def _first_replaced(log: ChangeLog, inode: int) -> Place | None:
+    """The name that a temporary file took from another file, before it was replaced itself."""
+    for change in map(log.change, sorted(log.trails.of(inode).own)):
+        if isinstance(request := request_of(change), Rename) and change.displaced:
+            return request.new_parent, request.new_name
+    return None
 
 
 def _has_name(tree: Tree, inode: int) -> bool:

@@ -225,6 +225,9 @@ class Merger:
             await self._files.revive(inode, parent, name)
         elif known.kind is Kind.DIRECTORY:
             await self._places.make_again(inode, parent, name)
+        elif self._numbers.is_only_here(inode):
+            detail = f"this name is for {self._places.path_of(inode)}, which the servers refused"
+            self._places.report(Why.REFUSED, (parent, name), detail)
         else:
             detail = "others have removed it, and this machine has no copy"
             self._places.report(Why.UPDATE_REMOVE, (parent, name), detail)

@@ -40,6 +40,36 @@ async def test_a_refused_save_changes_nothing(autojump_clock, two, way, data):
         assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, data)
 
 
+async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two):
+    """The first save is being sent when the second one replaces its file, so it stays logged."""
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, replace(b"first"))
+        anna.local.log.hand_out([number for number, _ in anna.local.log.all()])
+        await play(anna, back_up(b"second"))
+        anna.local.log.sent()
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+        (conflict,) = anna.conflicts()
+        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, b"second")
+
+
+async def test_the_second_name_of_a_refused_file_is_refused(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await anna.put("/new", b"new")
+        await anna.move("/new", G)
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+        first, second = anna.conflicts()
+        assert (first.kind, kept(anna, first)) == ("refused", b"new")
+        assert (second.kind, second.path) == ("refused", G)
+
+
 @each_way
 async def test_a_save_follows_a_rename(autojump_clock, two, way):
     async with two() as (anna, bert):
