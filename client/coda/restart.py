@@ -98,10 +98,16 @@ async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Lo
 
 
 def _tell(
-    ports: Ports, local: Local, path: str, ours: str, detail: str, also: Iterable[str] = ()
+    ports: Ports,
+    local: Local,
+    path: str,
+    ours: str,
+    detail: str,
+    also: Iterable[str] = (),
+    kind: Kind = Kind.DAMAGED,
 ) -> None:
     log.warning("%s: %s", path, detail)
-    local.conflicts.add(Conflict(Kind.DAMAGED, path, ours, detail, ports.clock.wall_ns()), also)
+    local.conflicts.add(Conflict(kind, path, ours, detail, ports.clock.wall_ns()), also)
     try:
         local.journal.commit()
     except TideError as error:  # the next commit has it, too
@@ -132,7 +138,11 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         )
         _tell(ports, local, local.tree.path(container.inode), ours, detail)
 
-    containers.damaged, containers.outdated = damaged, outdated
+    def refused(container: Container, ours: str, reason: str) -> None:
+        detail = f"synced writes could not be published ({reason}). They are kept as {ours}"
+        _tell(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
+
+    containers.damaged, containers.outdated, containers.refused = damaged, outdated, refused
     emulator = Emulator(journal, local.tree, local.log, ports.clock, ports.disk)
     left = Leftovers(
         emulator,

@@ -264,7 +264,7 @@ class FileOperations:
         try:
             await self._file_locks.unlock_all(file, holders)
         except TideError as error:
-            log.warning("inode %d: what was written under a lock is lost: %s", file.inode, error)
+            log.warning("inode %d: writes under a lock are not published: %s", file.inode, error)
         finally:
             self._open_files.closing.ends(file.inode)
             if file.openings == 1:

@@ -141,7 +141,7 @@ class Publisher:
                     await self._give_up_removed(container, keeps_copy=is_checked)
                     return
                 if isinstance(error, UnclearError):  # it must not replace later versions
-                    self._containers.settle(container, 0, None)
+                    self._containers.abandon(container, str(error))
                 self._metadata.failed(file.inode, error)
                 raise
             if tail is not None:

@@ -98,6 +98,10 @@ class Containers:
         """Called when bytes that only this machine has are damaged: they are kept at this path."""
         self.outdated: Callable[[Container, str], None] = _untold
         """The same for what was synced, and is of an older version than the servers have."""
+        self.refused: Callable[[Container, str, str], None] = _log_refused
+        """The same for what was synced, and could not be published; with the reason."""
+        self._abandoned: dict[Container, str] = {}
+        """Such containers, with the reason, as long as they are open."""
         self.checked: Callable[[], None] = _nothing
         """Called when everything was checked once that only this machine has."""
         self._broken: set[Container] = set()
@@ -292,6 +296,9 @@ class Containers:
             self._broken.discard(container)
             self.damaged(container, self.set_aside(container))
             return
+        if (reason := self._abandoned.get(container)) is not None:
+            self.refused(container, self.set_aside(container), reason)
+            return
         is_of_use = container.version > 0 and (container.verified or is_only_here(container))
         if not is_of_use or self.newest(container.inode) is not container:
             self.drop(container, later=is_of_use and self.is_cut_off())
@@ -359,7 +366,16 @@ class Containers:
     def lose_changes(self, inode: int) -> None:
         """Never publish what was written to the file."""
         for container in self.changed(inode):
-            self.settle(container, 0, None)
+            self.abandon(container, "this mount has lost its lock on the file")
+
+    def abandon(self, container: Container, reason: str) -> None:
+        """Give up publishing the changes of a container. If they were synced, it is set aside at
+        its last close, unless a later write gets it published."""
+        if container.kept:
+            self._abandoned[container] = reason
+        self.enter(container)
+        self.settle(container, 0, None)
+        self.leave(container)
 
     def settle(self, container: Container, version: int, checksum: int | None) -> None:
         """A container has the bytes that the servers have at ``version``; 0: at no version, so only
@@ -367,6 +383,8 @@ class Containers:
         self._unsent.pop(container, None)
         self._changed.pop(container, None)
         self._unsynced.pop(container, None)
+        if version:
+            self._abandoned.pop(container, None)
         is_sent = is_only_here(container) and 0 < version < LOCAL_VERSIONS
         keeps_name = is_sent and is_named_whole(container) and checksum == container.checksum
         container.version, container.version_size = version, container.size
@@ -380,7 +398,7 @@ class Containers:
                 self._named_later[container] = None
             else:
                 self._name_whole(container, checksum)
-        elif not container.path.startswith(_NEW):
+        elif not container.path.startswith(_NEW) and container not in self._abandoned:
             self._number += 1
             self._rename(container, f"{_NEW}.{self._number:x}")
 
@@ -471,6 +489,7 @@ class Containers:
         """Nobody can open it any more."""
         self._unsynced.pop(container, None)
         self._broken.discard(container)
+        self._abandoned.pop(container, None)
         self.by_size.discard(container)
         self._idle.discard(container)
         self._unsent.pop(container, None)
@@ -758,6 +777,11 @@ def _nothing() -> None:
 
 def _untold(container: Container, path: str) -> None:
     pass
+
+
+def _log_refused(container: Container, path: str, reason: str) -> None:
+    text = "inode %d: synced writes could not be published (%s); they are in the cache, as %s"
+    log.warning(text, container.inode, reason, path)
 
 
 def _path(start: str, parts: Iterable[int]) -> str:

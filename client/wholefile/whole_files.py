@@ -467,7 +467,9 @@ class WholeFiles:
         except TideError as error:
             is_later = container.openings == 1 and self._recovery.takes(container, error)
             if not is_later:
-                log.warning("inode %d: what was written last is lost: %s", file.inode, error)
+                log.warning("inode %d: the last writes are not published: %s", file.inode, error)
+                if container.openings == 1 and error.code is not Code.STALE_HANDLE:
+                    self._containers.abandon(container, str(error))
                 if not file.error_reported:
                     file.report_loss(error)
         finally:
@@ -601,8 +603,8 @@ class WholeFiles:
         for container in self._containers.changed(file.inode):
             try:
                 await self.publisher.publish(file, container)
-            except TideError:
-                self._containers.settle(container, 0, None)  # after the lock it is too late
+            except TideError as error:
+                self._containers.abandon(container, str(error))  # after the lock it is too late
                 raise
         await self._pages.before_unlock(file)
 

@@ -265,7 +265,7 @@ class Author(Sharer):
                 path = _companion(opened.path)
                 await self._try(f"unlink {as_text(path)}", partial(self.user.unlink, path))
         except NotNowError:
-            self._versions.failed(edit, is_locked=opened.is_locked)
+            self._versions.failed(edit)
             await self._abandon(opened)
             raise
         await self._complete(edit)

@@ -135,14 +135,13 @@ class Versions:
         for version in self._of(edit):
             version.is_closed = True
 
-    def failed(self, edit: Edit, *, is_locked: bool) -> None:
-        """A write or a close gave an error. With it, a connected client drops what was written
-        under a lock, and may publish one file of a database without the other."""
+    def failed(self, edit: Edit) -> None:
+        """A write or a close gave an error. With it, a connected client may publish one file of a
+        database without the other."""
         for version in self._of(edit):
-            if self.timeline.connected(edit.host, version.written, version.written):
-                version.is_synced &= not is_locked
-                if edit.style is Style.DATABASE:
-                    self._half_saved.add(edit.document)
+            is_connected = self.timeline.connected(edit.host, version.written, version.written)
+            if is_connected and edit.style is Style.DATABASE:
+                self._half_saved.add(edit.document)
 
     def crash(self, host: str, now: float, *, power: bool) -> None:
         """The mount process was killed, or its machine lost power."""

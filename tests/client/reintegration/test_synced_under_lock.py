@@ -1,0 +1,50 @@
+"""Synced writes that the release of a lock cannot publish stay in the cache directory."""
+
+import pytest
+import trio
+from tidefs.client.vfs.interface import LockRange
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import LOCK_END
+from tidefs.fs.messages.volumes import Settings, SetVolume
+from tidefs.tests.client.reintegration.conftest import PATIENCE_S
+from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
+from tidefs.tests.client.reintegration.test_merge_table import F
+
+
+async def locked_and_synced(laptop, *, flock):
+    await laptop.put(F, b"old")
+    await laptop.leave()  # the tree of the mount learns the name
+    await laptop.come_back()
+    file = await laptop.user.open((b"f.txt",))
+    whole = LockRange(start=0, end=LOCK_END, exclusive=True, pid=1)
+    await file.lock(1, whole, wait=False, flock=flock)
+    await file.write(0, LARGE)
+    await file.fsync()
+    laptop.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+    return file
+
+
+@pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
+async def test_they_are_listed_after_a_close_over_the_quota(autojump_clock, two, flock):
+    async with two() as (anna, bert):
+        file = await locked_and_synced(anna, flock=flock)
+        with pytest.raises(TideError):
+            await file.close()
+        with trio.fail_after(PATIENCE_S):
+            while not anna.conflicts():
+                await trio.sleep(1)
+        (conflict,) = anna.conflicts()
+        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, LARGE)
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+
+
+async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, two):
+    async with two() as (anna, bert):
+        file = await locked_and_synced(anna, flock=True)
+        with pytest.raises(TideError):
+            await file.unlock(1, 0, LOCK_END, flock=True)
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=0)))
+        await file.write(0, b"new")
+        await file.close()
+        assert await bert.get(F) == b"new" + LARGE[3:]
+        assert not anna.conflicts()
