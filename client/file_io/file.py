@@ -47,6 +47,9 @@ class File:
     is_kept_elsewhere = False
     """This machine has its changed bytes in another place, and they will be dropped here."""
 
+    is_removed_here = False
+    """This mount has removed its last name. Cached attributes do not outlast a disconnection."""
+
     is_whole_here = False
     """It was opened as a whole file, and probably will be again: so it is not forgotten."""
 

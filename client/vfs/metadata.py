@@ -171,6 +171,8 @@ class Metadata:
                 self.kernel_listings.forget(inode)
         elif attributes.kind is Kind.FILE:
             file = self._files.peek(inode)
+            if file is not None and attributes.links:
+                file.is_removed_here = False
             if file is not None and not file.has_deferred:
                 file.see(attributes)
 
@@ -426,6 +428,8 @@ class Metadata:
         """An inode has lost a name. Its attributes stay for those who have it open."""
         self.absorb(attributes, own=True)
         if attributes.links == 0:
+            if (file := self._files.peek(attributes.inode)) is not None:
+                file.is_removed_here = True
             self._gone(attributes.inode)
 
     def _gone(self, inode: int, *, keeps_basis: bool = False) -> None:

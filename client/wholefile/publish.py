@@ -138,7 +138,8 @@ class Publisher:
                 if await self._store_here(file, container, always=always, was_sent=not is_conflict):
                     return
                 if self._local is not None and error.code is Code.STALE_HANDLE:
-                    await self._give_up_removed(container, keeps_copy=is_checked)
+                    keeps_copy = is_checked and not file.is_removed_here
+                    await self._give_up_removed(container, keeps_copy=keeps_copy)
                     return
                 if isinstance(error, UnclearError):  # it must not replace later versions
                     self._containers.abandon(container, str(error))

@@ -73,6 +73,19 @@ async def test_offline_writes_survive_a_removal_by_others(autojump_clock, two):
         assert kinds(anna) == ["update/remove"]
 
 
+async def test_a_file_that_this_machine_has_removed_is_in_no_conflict(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.leave()
+        file = await anna.user.create(NAME, 0o644)
+        await anna.remove(F)
+        await anna.come_back()
+        anna.vfs.core.metadata.forget([file.inode])
+        await file.write(0, b"scratch")
+        await file.close()
+        assert await bert.tree() == {}
+        assert not anna.conflicts()
+
+
 async def test_the_last_close_wins_for_a_file_that_was_opened_after_the_return(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"base")
