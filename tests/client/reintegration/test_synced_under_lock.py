@@ -28,11 +28,12 @@ async def locked_and_synced(laptop, *, flock):
 async def test_they_are_listed_after_a_close_over_the_quota(autojump_clock, two, flock):
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
+        listed = trio.Event()
+        anna.local.conflicts.added = lambda number, conflict: listed.set()
         with pytest.raises(TideError):
             await file.close()
         with trio.fail_after(PATIENCE_S):
-            while not anna.conflicts():
-                await trio.sleep(1)
+            await listed.wait()
         (conflict,) = anna.conflicts()
         assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, LARGE)
         assert await anna.tree() == await bert.tree() == {F: b"old"}
