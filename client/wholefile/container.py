@@ -339,6 +339,13 @@ async def sum_of(container: Container, ranges: Iterable[Range], *, sparse: bool)
     return total % CHECKSUM_END
 
 
+async def copy_into(source: Container, target: Container) -> None:
+    """Give an empty container the bytes and the holes of another one."""
+    for start, end in pieces(list(source.data)):
+        target.put(start, [await exactly(source, start, end)])
+    target.resize(source.size)
+
+
 async def exactly(container: Container, start: int, end: int) -> Buffer:
     """Exactly these bytes; DEVICE_ERROR if some are missing. Who reads a large file piece by piece
     lets others work meanwhile."""

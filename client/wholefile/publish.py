@@ -19,7 +19,7 @@ from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
 from ..vfs.core import Core
-from .container import Container, checksum_of_all, exactly, pieces
+from .container import Container, checksum_of_all, copy_into, exactly, pieces
 from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
 from .transfer import Transfers, UnclearError
@@ -159,9 +159,7 @@ class Publisher:
         can open it again. ``keeps_copy``: list its bytes as a conflict."""
         if keeps_copy:
             copy = self._containers.make(container.inode, 0)
-            for start, end in pieces(list(container.data)):
-                copy.put(start, [await exactly(container, start, end)])
-            copy.resize(container.size)
+            await copy_into(container, copy)
             await copy.sync()
             self._containers.outdated(container, self._containers.give_away(copy))
         self._containers.settle(container, 0, None)

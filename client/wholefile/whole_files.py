@@ -40,7 +40,7 @@ from ..vfs.core import Core
 from ..vfs.interface import Known, NewAttributes, Opened
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
-from .container import Container, exactly, pieces
+from .container import Container, copy_into
 from .delta.bases import MountBases
 from .fetch import Fetcher
 from .publish import Publisher
@@ -593,9 +593,7 @@ class WholeFiles:
             await self.publisher.publish(file, newest)
         async with old.still, newest.still:
             old.resize(0)
-            for start, end in pieces(list(newest.data)):
-                old.put(start, [await exactly(newest, start, end)])
-            old.resize(newest.size)
+            await copy_into(newest, old)
             self._containers.settle(old, newest.version, newest.checksum)
             self._containers.prefer(old)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -21,12 +21,8 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import (
-    GetSessionLocks,
-    LockAnswer,
     LocksGranted,
     SetLock,
-    Unlock,
-    Withdraw,
 )
 from ....fs.messages.meta import (
     Commit,
@@ -64,6 +60,7 @@ from ...servers.retryable_errors import opened_inode, opens
 from .connectivity import NS_PER_MS, Connectivity, State
 from .emulator import Emulator, Storage
 from .inode_numbers import Numbers
+from .lock_transfer import LockTransfer
 from .records import Origin
 from .replies import Replies
 
@@ -98,16 +95,6 @@ class RemoteServers(MetaServers, Protocol):
     def set_cut_off(self, cut_off: bool) -> None:
         """Whether requests that wait for a server end with NOT_CACHED."""
         ...
-
-
-class _Agreed(NamedTuple):
-    """The locks of a session on the servers, and for each what they said: None, if another client
-    has one that conflicts with it."""
-
-    session: int
-    held: list[SetLock]
-    there: list[SetLock]
-    answers: list[LockAnswer | None]
 
 
 class WriteBack(Protocol):
@@ -184,18 +171,13 @@ class DisconnectableServers:
         self._storage = storage
         self._events: SessionEvents | None = None
         self._session = remote.session or 1
-        self.locks: HeldLocks | None = None
+        self._lock_transfer = LockTransfer(remote, emulator.locks, numbers, is_local=self.emulates)
         self._opened: dict[int, int] = {}
         """How often each inode is open."""
-        self._locked_there: list[SetLock] = []
-        """Locks that an earlier connection may have left on the servers, with their inode numbers
-        of that time: a conflict moves an open file to another inode."""
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
         self._publishing: set[trio.CancelScope] = set()
         """The part of that work that also ends with the session."""
-        self._agreed: _Agreed | None = None
-        """What the servers have said about the locks that are held here."""
         self._nursery: trio.Nursery | None = None
         self._replies: list[tuple[Request[Any], Message]] = []
         """From which the tree has not learned yet."""
@@ -247,7 +229,9 @@ class DisconnectableServers:
         """Enter the state that follows from what has happened."""
         now_ns = self.clock.monotonic_ns()
         before = self.state
-        unsent = bool(self._emulator.log) or not self._has_agreed() or self.must_review()
+        unsent = (
+            bool(self._emulator.log) or not self._lock_transfer.is_agreed() or self.must_review()
+        )
         after = self.connectivity.next_state(now_ns, unsent=unsent)
         if after is not before:
             self._enter(after)
@@ -284,7 +268,7 @@ class DisconnectableServers:
         if self._events is None:
             return
         if after.emulates:
-            self._take_locks()
+            self._lock_transfer.take(self._session)
             self._events.linked()
             return
         if self.write_back is not None:
@@ -292,7 +276,7 @@ class DisconnectableServers:
         self._emulator.log.sets.clear()
         self._open_again()
         session, self._session = self._session, self._remote.session
-        self._give_locks()
+        self._lock_transfer.give(self._session)
         if session == self._session:
             self._events.linked()
         else:
@@ -321,74 +305,18 @@ class DisconnectableServers:
 
     # --- locks
 
-    def _take_locks(self) -> None:
-        """From now on the locks are held here."""
-        held = [] if self.locks is None else self.locks.held()
-        self._agreed = None
-        self._emulator.locks.begin(self._session, held)
-        if self.locks is not None:
-            self._locked_there = self.numbers.to_servers(held + self.locks.wanted())
-            self.locks.moved(self._session, [])
+    @property
+    def locks(self) -> HeldLocks | None:
+        """The locks of the mount."""
+        return self._lock_transfer.locks
 
-    def _has_agreed(self) -> bool:
-        """Whether the servers were asked for the locks that are held here, and for no others."""
-        if not self.emulates or self.locks is None:
-            return True
-        held, agreed = self.locks.held(), self._agreed
-        if agreed is None:
-            return not held and not self._locked_there
-        there = self.numbers.to_servers(held)
-        return (agreed.session, agreed.held, agreed.there) == (self._remote.session, held, there)
+    @locks.setter
+    def locks(self, locks: HeldLocks | None) -> None:
+        self._lock_transfer.locks = locks
 
     async def agree_on_locks(self) -> None:
-        """Ask the servers for the locks that are held here, and release what an earlier connection
-        has left there. Whoever decides on the state next must do so at once."""
-        while not self._has_agreed():
-            assert self.locks is not None, "it has locks"
-            session, held = self._remote.session, self.locks.held()
-            there = self.numbers.to_servers(held)
-            try:
-                await self._release_old(session, there)
-                answers = [await self._lock_there(session, request) for request in there]
-            except TideError as error:
-                if error.code is not Code.SESSION_EXPIRED:
-                    raise
-            else:
-                self._agreed = _Agreed(session, held, there, answers)
-
-    async def _release_old(self, session: int, held: list[SetLock]) -> None:
-        old = [request for request in self._locked_there if request not in held]
-        if self._agreed is not None:
-            old += [request for request in self._agreed.there if request not in held]
-        if not old:
-            return
-        there = await self._remote.call(GetSessionLocks(session), session=session)
-        for request in old:
-            inode, kind, owner = request.inode, request.kind, request.owner
-            try:
-                for ticket in there.waiting:
-                    await self._remote.call(Withdraw(inode, ticket), session=session)
-            except TideError as error:
-                if error.code is not Code.STALE_HANDLE:
-                    raise
-            unlock = Unlock(inode, kind, owner, request.start, request.end)
-            await self._remote.call(unlock, session=session)
-
-    async def _lock_there(self, session: int, request: SetLock) -> LockAnswer | None:
-        try:
-            return await self._remote.call(request, session=session)
-        except TideError as error:
-            if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
-                raise
-            log.warning("a lock of this machine is lost: %s", error)
-            return None
-
-    def _give_locks(self) -> None:
-        """From now on they are held there."""
-        agreed, self._agreed, self._locked_there = self._agreed, None, []
-        if self.locks is not None:
-            answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
-            self.locks.moved(self._session, list(answers))
+        """See ``LockTransfer.agree``."""
+        await self._lock_transfer.agree()
 
     # --- learning
 

@@ -14,7 +14,7 @@ from ....fs.messages.meta import CreateUnnamed
 from ...cache.intervals import Range
 from ...file_io.file import File
 from ...vfs.core import Core
-from ...wholefile.container import Container, aligned, checksum_of_all, exactly, pieces
+from ...wholefile.container import Container, aligned, checksum_of_all, copy_into, exactly, pieces
 from ...wholefile.store import Containers
 from ..disconnected.change_log import ChangeLog
 from .owners import create_inode
@@ -138,9 +138,7 @@ class Uploads:
     async def _copy(self, container: Container) -> Container:
         copy = self._containers.make(container.inode, 0)
         async with container.still:
-            for start, end in pieces(list(container.data)):
-                copy.put(start, [await exactly(container, start, end)])
-            copy.resize(container.size)
+            await copy_into(container, copy)
         if not container.changed:
             self._containers.settle(container, 0, None)
         return copy

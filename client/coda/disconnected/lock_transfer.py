@@ -1,0 +1,113 @@
+"""Moves the locks of a mount to the emulator when it goes offline, and back to the servers."""
+
+from __future__ import annotations
+
+import logging
+from typing import NamedTuple
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.locks import GetSessionLocks, LockAnswer, SetLock, Unlock, Withdraw
+from ...servers.interface import HeldLocks, MetaServers
+from .inode_numbers import Numbers
+from .local_locks import LocalLocks
+
+log = logging.getLogger(__name__)
+
+
+class _Agreed(NamedTuple):
+    """The locks of a session on the servers, and for each what they said: None, if another client
+    has one that conflicts with it."""
+
+    session: int
+    held: list[SetLock]
+    there: list[SetLock]
+    answers: list[LockAnswer | None]
+
+
+class LockTransfer:
+    """That of one mount. ``locks``: set by the vfs."""
+
+    def __init__(
+        self, remote: MetaServers, local: LocalLocks, numbers: Numbers, *, is_local: bool
+    ) -> None:
+        """``is_local``: the mount starts offline."""
+        self.locks: HeldLocks | None = None
+        self._remote = remote
+        self._local = local
+        self._numbers = numbers
+        self._is_local = is_local
+        self._locked_there: list[SetLock] = []
+        """Locks that an earlier connection may have left on the servers, with their inode numbers
+        of that time: a conflict moves an open file to another inode."""
+        self._agreed: _Agreed | None = None
+        """What the servers have said about the locks that are held here."""
+
+    def take(self, session: int) -> None:
+        """From now on the locks are held here."""
+        held = [] if self.locks is None else self.locks.held()
+        self._agreed, self._is_local = None, True
+        self._local.begin(session, held)
+        if self.locks is not None:
+            self._locked_there = self._numbers.to_servers(held + self.locks.wanted())
+            self.locks.moved(session, [])
+
+    def is_agreed(self) -> bool:
+        """Whether the servers were asked for the locks that are held here, and for no others."""
+        if self.locks is None or not self._is_local:
+            return True
+        held, agreed = self.locks.held(), self._agreed
+        if agreed is None:
+            return not held and not self._locked_there
+        there = self._numbers.to_servers(held)
+        return (agreed.session, agreed.held, agreed.there) == (self._remote.session, held, there)
+
+    async def agree(self) -> None:
+        """Ask the servers for the locks that are held here, and release what an earlier connection
+        has left there. Whoever decides on the state next must do so at once."""
+        while not self.is_agreed():
+            assert self.locks is not None, "it has locks"
+            session, held = self._remote.session, self.locks.held()
+            there = self._numbers.to_servers(held)
+            try:
+                await self._release_old(session, there)
+                answers = [await self._lock_there(session, request) for request in there]
+            except TideError as error:
+                if error.code is not Code.SESSION_EXPIRED:
+                    raise
+            else:
+                self._agreed = _Agreed(session, held, there, answers)
+
+    async def _release_old(self, session: int, held: list[SetLock]) -> None:
+        old = [request for request in self._locked_there if request not in held]
+        if self._agreed is not None:
+            old += [request for request in self._agreed.there if request not in held]
+        if not old:
+            return
+        there = await self._remote.call(GetSessionLocks(session), session=session)
+        for request in old:
+            inode, kind, owner = request.inode, request.kind, request.owner
+            try:
+                for ticket in there.waiting:
+                    await self._remote.call(Withdraw(inode, ticket), session=session)
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE:
+                    raise
+            unlock = Unlock(inode, kind, owner, request.start, request.end)
+            await self._remote.call(unlock, session=session)
+
+    async def _lock_there(self, session: int, request: SetLock) -> LockAnswer | None:
+        try:
+            return await self._remote.call(request, session=session)
+        except TideError as error:
+            if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
+                raise
+            log.warning("a lock of this machine is lost: %s", error)
+            return None
+
+    def give(self, session: int) -> None:
+        """From now on they are held there."""
+        agreed, self._agreed, self._locked_there = self._agreed, None, []
+        self._is_local = False
+        if self.locks is not None:
+            answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
+            self.locks.moved(session, list(answers))
