@@ -212,6 +212,12 @@ class Conflicts:
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, our_version=version, is_pending=True))
 
+    def accepted(self, path: str, place: Place) -> None:
+        """The refused creation of a file has succeeded. A record with kept bytes stays."""
+        for number, conflict in self._find("same", Kind.REFUSED, path, place, ""):
+            if conflict.redo is not None and conflict.redo.action == Action.WRITE:
+                self.resolved(number)
+
     def sent(self, version: Attributes) -> None:
         """The servers have all logged changes of an inode, which have led to this version."""
         for number, conflict in self._find("inode", version.inode):

@@ -224,10 +224,14 @@ class Files:
 
     async def revive(self, inode: int, parent: int, name: bytes) -> None:
         """Others have removed a file that was changed here: it stays, under its name if that is
-        free."""
-        base = await self.ancestor(inode)
+        free. The same for a file whose creation the servers have refused before."""
+        base, was_refused = await self.ancestor(inode), self._numbers.is_only_here(inode)
         ours, place = await self._place_beside(inode, parent, name), (parent, name)
-        if ours is not None and ours.name == name:
+        if was_refused:
+            self._places.accepted(place)
+            if ours is not None and ours.name != name:
+                self._places.report(Why.NAME_NAME, place, TAKEN, ours=ours)
+        elif ours is not None and ours.name == name:
             self._places.report(Why.UPDATE_REMOVE, place, REMOVED, ours=ours)
         elif ours is not None:
             self._places.report(Why.UPDATE_UPDATE, place, CHANGED_TOO, ours=ours, base=base)

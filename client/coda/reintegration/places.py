@@ -182,6 +182,10 @@ class Places:
         """An inode could not be created, which had this place here."""
         self._refused[inode] = place
 
+    def accepted(self, place: tuple[int, bytes]) -> None:
+        """A file exists on the servers after all, whose creation they had refused."""
+        self._conflicts.accepted(self.path(*place), self.there(place))
+
     def before(self, inode: int, now: Attributes) -> Attributes:
         """An inode as it was before others could change it; ``now``, if that is not known."""
         base = self._log.base(inode)

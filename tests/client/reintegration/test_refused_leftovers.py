@@ -49,6 +49,18 @@ async def test_a_superseded_save_does_not_empty_the_file(autojump_clock, two):
         assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
 
 
+async def test_a_file_is_in_no_conflict_if_the_quota_ends_before_its_bytes(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/file", LARGE)
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        no_quota = SetVolume(1, Settings(inodes_max=0))
+        anna.local.conflicts.added = lambda number, conflict: anna.cluster.apply(no_quota)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {"/file": LARGE}
+        assert not anna.conflicts()
+
+
 async def test_each_refused_version_stays_in_the_list(autojump_clock, two):
     async with two() as (anna, _):
         await anna.put("/file", b"old")
