@@ -163,6 +163,12 @@ class Resolution:
         if entry.ours == entry.path:
             return f"{self._files.mount_point}{entry.path} is this machine's version"
         state = self._state
+        if state.has_own_work and not self._force:
+            raise self._stays(
+                f"{OURS} would delete {self._name}, which was written on this machine and then"
+                " moved there by others. Check whether you need it",
+                f"{BOTH}, or {OURS} --force",
+            )
         if state.copy is not None:
             self._take_name(state.copy)
         elif state.refused is not None:

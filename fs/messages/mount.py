@@ -195,6 +195,8 @@ class ConflictState(Message):
     """This machine's version has been deleted."""
     is_unversioned: bool = False
     """The record has only paths."""
+    has_own_work: bool = False
+    """``name`` has a file that was written on this machine under another name."""
 
 
 @method(0x0512)

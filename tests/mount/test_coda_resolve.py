@@ -257,6 +257,21 @@ def test_an_edit_between_the_check_and_the_action_is_not_lost(desk, tmp_path):
     assert sorted(contents(desk.here).values()) == ["later", "ours"]
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize("order", ["ac", "ca"])
+def test_ours_does_not_delete_own_work_that_others_have_moved(desk, order, is_new):
+    write(desk.there, "base", "a", *([] if is_new else ["c"]))
+    desk.leave()
+    for name in order:
+        write(desk.here, f"chapter {name}", name)
+    (desk.there / "a").rename(desk.there / "c")
+    assert "written on this machine" in desk.come_back()["c"]["detail"]
+    assert "would delete" in desk.resolve("all", "ours", code=1)
+    assert sorted(contents(desk.there).values()) == ["chapter a", "chapter c"]
+    desk.resolve("all", "ours", "--force")
+    desk.check({"c": "chapter c"})
+
+
 def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")

@@ -107,6 +107,8 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     their_digest: int = 0
     our_digest: int = 0
     """The versions of the companions, or of everything in a directory; 0: not recorded."""
+    has_own_work: bool = False
+    """``their_version`` is another file that was written on this machine, and moved by others."""
 
     @property
     def kept(self) -> str:

@@ -285,6 +285,16 @@ class Tree:
         here, there = found if isinstance(found, list) else (found, known.data_version)
         return there if here == version else 0
 
+    def was_written_here(self, number: int, version: int) -> bool:
+        """Whether the servers' version of a file has, or will get, bytes from the offline log."""
+        known = self.inode(number)
+        if known is None or not known.links:
+            return False
+        packed = self.kv.get(keys.numbered(records.SENT, number))
+        sent = None if packed is None else unpack(packed)
+        is_sent = isinstance(sent, list) and sent[1] == version
+        return is_sent or known.data_version > records.LOCAL_VERSIONS
+
     def adopt(self, attributes: Attributes) -> None:
         """No change of an inode is left that the servers do not know: they have it like this."""
         known = self.inode(attributes.inode)

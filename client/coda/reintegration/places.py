@@ -101,19 +101,32 @@ class Places:
         """
         name, suffixes = logged if ours is None else ours.name, list(companions)
         copy = (place[0], name) if name else None
+        theirs = theirs or (ours.theirs if ours else None)
+        has_own_work = why != Why.REFUSED and self._is_own_work(theirs, place)
+        if has_own_work:
+            detail += "; their file is one that was written on this machine under another name"
         conflict = Conflict(
             *(why, self.path(*place), kept if copy is None else self.path(*copy), detail),
             time_ns=self.now_ns,
             base=base,
             place=self.there(place),
-            their_version=theirs or (ours.theirs if ours else None),
+            their_version=theirs,
             our_place=None if copy is None else self.there(copy),
             our_version=None if ours is None else ours.attributes,
             companions=suffixes,
             redo=redo,
             is_pending=bool(name or suffixes),
+            has_own_work=has_own_work,
         )
         self._conflicts.add(conflict)
+
+    def _is_own_work(self, theirs: Attributes | None, place: tuple[int, bytes]) -> bool:
+        """Whether others have moved a file to a place, which this machine has written elsewhere."""
+        if theirs is None or theirs.kind is not Kind.FILE:
+            return False
+        inode = self._numbers.here(theirs.inode)
+        is_elsewhere = place not in (self.place(inode), *self._tree.names_of(inode))
+        return is_elsewhere and self._tree.was_written_here(inode, theirs.data_version)
 
     def report_kept(
         self,

@@ -107,6 +107,7 @@ class Inspector:
             has_ours,
             is_removed,
             is_unversioned=conflict.place is None,
+            has_own_work=conflict.has_own_work and self._is(name, conflict.their_version),
         )
 
     async def _companions(self, versions: Versions, suffixes: Iterable[bytes]) -> list[Companion]:
