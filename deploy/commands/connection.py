@@ -23,7 +23,7 @@ from ..admin.conflict_list import conflict_lines, conflicts_after
 from ..admin.connection_words import in_words
 from ..admin.mount_client import MountClient, with_mount
 from ..admin.sending import send_all
-from ..console import count, say
+from ..console import count, on_one_line, say
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
@@ -61,13 +61,19 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
 
 @click.command()
 @mount_argument
-@click.option("--plan", "only_plan", is_flag=True, help="Show what would be sent, and do nothing.")
+@click.option(
+    "--plan",
+    "only_plan",
+    is_flag=True,
+    help="Show what would be sent, estimate the conflicts, and do nothing.",
+)
 @_as_json
 def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     """Let the mount on MOUNT use its servers again, and send them all changes that wait.
 
     The command returns when no change waits, also on a weak connection. If it is interrupted, the
-    mount continues. It lists all unresolved conflicts and refused changes.
+    mount continues. It lists the 50 newest unresolved conflicts and refused changes each, and
+    all of them with --json.
 
     Exit code 0: the servers have all work, perhaps with conflicts. 3: changes cannot be sent now.
     8: refused changes are unresolved, or an unmounted cache has unsent work of this file system.
@@ -168,10 +174,11 @@ def _print_plan(mount_point: str, planned: list[PlannedChange], *, as_json: bool
         click.echo(json.dumps({"changes": [asdict(one) for one in planned]}, indent=2))
         return
     for one in planned:
-        click.echo(f"{one.what}  (conflict: {one.conflict})" if one.conflict else one.what)
+        what = on_one_line(one.what)
+        click.echo(f"{what}  (conflict: {one.conflict})" if one.conflict else what)
     conflicts = sum(1 for one in planned if one.conflict)
     size = format_size(sum(one.bytes for one in planned))
     click.echo(
         f"{count(len(planned), 'change')} would be sent ({size}), with"
-        f" {count(conflicts, 'conflict')}; send them with: tidefs reconnect {mount_point}"
+        f" {count(conflicts, 'conflict')} expected; send them with: tidefs reconnect {mount_point}"
     )

@@ -1,9 +1,9 @@
-"""Tells what would happen to logged changes if they were sent now. It does nothing."""
+"""Estimates what would happen to logged changes if they were sent now. It changes nothing."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ....fs.attributes import Kind
+from ....fs.attributes import Kind, was_only_marked
 from ....fs.messages.meta import (
     Change,
     Create,
@@ -14,17 +14,19 @@ from ....fs.messages.meta import (
     RemoveDirectory,
     RemoveXattr,
     Rename,
-    SetAttributes,
     SetXattr,
     Unlink,
 )
 from ....fs.process.quantities import format_size
 from ..disconnected.inode_numbers import Numbers
 from ..disconnected.local import Local
-from ..disconnected.logged import request_of
+from ..disconnected.logged import directories_of, inodes_of, request_of, subject_of
 from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
 from .questions import Questions, each
+
+LATER_MAX = 16
+"""So many later changes of an inode are searched for a rename."""
 
 
 class Planned(NamedTuple):
@@ -49,33 +51,87 @@ class Planner:
     async def plan(self, changes: Sequence[LoggedChange]) -> list[Planned]:
         """The same changes, with their conflicts."""
         requests = [request_of(change) for change in changes]
-        conflicts = await self._changed(changes, requests)
+        conflicts = await self._moved(changes, requests)
+        conflicts |= await self._changed(changes, requests)
         conflicts |= await self._taken(changes, requests)
         return [
-            described(self._tree, change, request, conflicts.get(at, ""))
+            described(self._tree, change, request, conflicts.get(at, ""), self._path_then(change))
             for at, (change, request) in enumerate(zip(changes, requests, strict=True))
         ]
+
+    def _path_then(self, change: LoggedChange) -> str:
+        """The path of an inode at the time of a change, if a later rename moves the inode."""
+        own = self._log.trails.of(subject_of(change, request_of(change))).own
+        path = ""
+        for later in map(self._log.change, sorted(own, reverse=True)[:LATER_MAX]):
+            if later == change:
+                return path
+            if isinstance(request := request_of(later), Rename):
+                path = below(self._tree, request.parent, request.name)
+        return ""
 
     async def _changed(
         self, changes: Sequence[LoggedChange], requests: Sequence[Change[Any]]
     ) -> dict[int, str]:
         """Changes of what others have changed or removed, by position."""
-        subjects = {}
-        for at, (change, request) in enumerate(zip(changes, requests, strict=True)):
-            inode = request.inode if isinstance(request, Publish | SetAttributes) else change.target
-            if self._log.base(inode) is not None:
-                subjects[at] = inode
-        there = {self._numbers.there(inode): inode for inode in subjects.values()}
-        now = await self._questions.attributes(there)
+        inodes = {one for pair in zip(changes, requests, strict=True) for one in inodes_of(*pair)}
+        bases = {
+            inode: base.attributes
+            for inode in inodes
+            if (base := self._log.base(inode)) and not self._numbers.is_only_here(inode)
+        }
+        now = await self._questions.attributes({self._numbers.there(one): one for one in bases})
+        removed = {inode for inode in bases if inode not in now or not now[inode].links}
+        written = {
+            inode
+            for inode in bases.keys() - removed
+            if now[inode].kind is Kind.FILE
+            and now[inode].data_version != bases[inode].data_version
+            and not was_only_marked(bases[inode], now[inode])
+        }
         found = {}
-        for at, inode in subjects.items():
-            base, current = self._log.base(inode), now.get(inode)
-            if current is None or not current.links:
+        for at, (change, request) in enumerate(zip(changes, requests, strict=True)):
+            subject = subject_of(change, request)
+            is_removal = isinstance(request, Unlink | RemoveDirectory)
+            if subject in removed and not is_removal:
                 found[at] = "others have removed it"
-            elif base is None or current.kind is Kind.DIRECTORY:
-                continue
-            elif current.data_version != base.attributes.data_version:
-                found[at] = "others have changed it"
+            elif subject in written and self._loses_bytes(request):
+                is_same_size = isinstance(request, Publish) and request.size == now[subject].size
+                found[at] = "others have changed it" + is_same_size * ", unless the bytes are equal"
+            elif change.displaced in written:
+                found[at] = "others have changed the file that it replaces"
+            elif not is_removal and not removed.isdisjoint(directories_of(request)):
+                found[at] = "others have removed the directory"
+        return found
+
+    def _loses_bytes(self, request: Change[Any]) -> bool:
+        """Whether a change conflicts with a write by others. A rename does only as part of a save,
+        which gives the old name to another file."""
+        if isinstance(request, Rename):
+            return bool(self._tree.find(request.parent, request.name))
+        return isinstance(request, Publish | Unlink)
+
+    async def _moved(
+        self, changes: Sequence[LoggedChange], requests: Sequence[Change[Any]]
+    ) -> dict[int, str]:
+        """Renames of what others have given another name."""
+        found: dict[int, str] = {}
+
+        async def has(directory: int, name: bytes, inode: int) -> bool:
+            there = self._numbers.there
+            return await self._questions.lookup(there(directory), name) == there(inode)
+
+        async def look(at: int) -> None:
+            request, inode = requests[at], changes[at].target
+            base = self._log.base(inode)
+            if not isinstance(request, Rename) or base is None:
+                return
+            old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+            is_first = old == (base.parent, base.name) and not self._numbers.is_only_here(inode)
+            if is_first and not await has(*old, inode) and not await has(*new, inode):
+                found[at] = "others have moved it, too"
+
+        await each(look, range(len(changes)))
         return found
 
     async def _taken(
@@ -101,14 +157,14 @@ class Planner:
 
 
 def described(
-    tree: Tree, change: LoggedChange, request: Change[Any], conflict: str = ""
+    tree: Tree, change: LoggedChange, request: Change[Any], conflict: str = "", path: str = ""
 ) -> Planned:
-    """A line about a change."""
+    """A line about a change. ``path``: of its inode, by default the current one."""
     parent: int = getattr(request, "parent", 0)
     if parent:
         path = below(tree, parent, getattr(request, "name", b""))
     else:
-        path = tree.path(getattr(request, "inode", 0))
+        path = path or tree.path(getattr(request, "inode", 0))
     size = 0
     match request:
         case Create() | MakeSymlink():

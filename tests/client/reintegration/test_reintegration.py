@@ -121,6 +121,38 @@ async def test_damaged_bytes_are_not_sent(autojump_clock):
         assert {conflict.path for conflict in anna.conflicts()} == {"/b"}
 
 
+async def test_a_plan_follows_the_rules_for_moves_and_attributes(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.mkdir("/d")
+        for name in ("mode", "moved", "twice", "source", "target"):
+            await anna.put(f"/{name}", b"old")
+        await anna.leave()
+        await anna.chmod("/mode", 0o600)
+        await anna.move("/moved", "/moved2")
+        await anna.move("/twice", "/twice2")
+        await anna.move("/source", "/target")
+        await anna.put("/d/new", b"")
+        await anna.put("/tmp", b"anna")
+        await anna.move("/tmp", "/saved")
+        for name in ("mode", "moved", "target"):
+            await bert.put(f"/{name}", b"bert")
+        await bert.move("/twice", "/twice3")
+        await bert.remove("/d")
+        planned = await anna.reintegration.plan(0, 100)
+        assert [(one.what, one.conflict) for one in planned] == [
+            ("set the attributes of /mode", ""),
+            ("move /moved to /moved2", ""),
+            ("move /twice to /twice2", "others have moved it, too"),
+            ("move /source to /target", "others have changed the file that it replaces"),
+            ("create /d/new", "others have removed the directory"),
+            ("create /tmp", ""),
+            ("write /tmp (4 B)", ""),
+            ("move /tmp to /saved", ""),
+        ]
+        await anna.come_back()
+        assert [one.path for one in anna.conflicts()] == ["/twice", "/target", "/d"]
+
+
 async def test_a_plan_tells_changes_and_conflicts_and_does_nothing(autojump_clock, two):
     async with two() as (anna, bert):
         for name in "abc":
