@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from ...fs.messages.mount import ConflictEntry, ListConflicts
-from ..console import table
+from ..console import on_one_line, table
 from .mount_client import MountClient
 
 NS_PER_S = 10**9
@@ -27,7 +27,7 @@ def conflict_lines(conflicts: Sequence[ConflictEntry]) -> list[str]:
         [str(one.number), one.kind, one.path, one.ours or one.file or "-", one.detail]
         for one in conflicts
     ]
-    return table([heading, *rows])
+    return table([heading, *([*map(on_one_line, row)] for row in rows)])
 
 
 def changed_at(conflict: ConflictEntry) -> str:

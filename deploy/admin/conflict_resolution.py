@@ -184,7 +184,7 @@ class Resolution:
                 THEIRS,
             )
         else:
-            raise self._stays(f"{entry.detail}. Make the change again", BOTH)
+            raise self._stays(f"{entry.detail}. Make the change again by hand", THEIRS)
         return f"{self._name} is this machine's version"
 
     def _take_name(self, copy: Located) -> None:
@@ -312,6 +312,14 @@ class Resolution:
         if copy is None:
             return name.kind == Kind.FILE and self._kept is not None and self._kept.is_file()
         return name.kind == copy.kind == Kind.FILE and name != copy
+
+    def two_links(self) -> tuple[Path, Path] | None:
+        """The paths of ours and theirs, if both are symbolic links."""
+        with suppress(TideError):  # ``two_files`` explains the error
+            name, copy = self._state.name, self._state.copy
+            if copy is not None and copy != name and name.kind == copy.kind == Kind.SYMLINK:
+                return self._files.path(copy), self._name
+        return None
 
     def two_files(self) -> tuple[Path, Path]:
         """The paths of ours and theirs; Failure if there are not two files."""

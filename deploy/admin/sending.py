@@ -22,6 +22,8 @@ BLOCKED_S = 30
 STALLED_S = 30
 """After so long without progress and without a known obstacle it names the possible causes."""
 NAMES_SHOWN = 5
+NO_ACCESS = "this machine has no access any more"
+"""What the servers say after `tidefs access remove` (`fs/access/guard.py`)."""
 
 
 async def send_all(mount: MountClient, report: Callable[[str], None] = say) -> ConnectionStatus:
@@ -68,6 +70,12 @@ class _Progress:
             self._unblocked_at = now
         self._last = status
         if now - self._answered_at > SILENT_S:
+            if NO_ACCESS in status.trouble:
+                raise Failure(
+                    Exit.UNREACHABLE,
+                    f"{point}: {NO_ACCESS}; {waiting(status)}. Mount again with a new token from"
+                    " `tidefs access add`, or export the files with `tidefs salvage`",
+                )
             reason = f" ({status.trouble})" if status.trouble else ""
             raise Failure(
                 Exit.UNREACHABLE,

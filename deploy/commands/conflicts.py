@@ -5,6 +5,7 @@ list and finds the versions; `deploy/admin/conflict_resolution.py` decides what 
 """
 
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Iterable
@@ -19,7 +20,7 @@ from ..admin.conflict_files import ConflictFiles
 from ..admin.conflict_list import changed_at, conflict_lines, conflicts_after
 from ..admin.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
 from ..admin.mount_client import MountClient, with_mount
-from ..console import count
+from ..console import on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
@@ -82,10 +83,12 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
     can_redo = state is not None and state.refused is not None
     has_ours = one.ours or can_redo or (one.file and one.path != "/")
     ways = f"{OURS}|{THEIRS}|{BOTH}" if has_ours or one.kind == Kind.REMOVE_UPDATE else THEIRS
+    if one.kind == Kind.MOVED:
+        lines.append(("note", "to move it elsewhere, use mv before or after resolving"))
     lines.append(("resolve", f"tidefs conflicts resolve {mount_point} {number} {ways}"))
-    click.echo(f"conflict {one.number}: {one.path} ({one.kind})")
+    click.echo(f"conflict {one.number}: {on_one_line(one.path)} ({one.kind})")
     for label, text in lines:
-        click.echo(shown(f"  {label:<14}{text}"))
+        click.echo(on_one_line(shown(f"  {label:<14}{text}")))
 
 
 def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str]]:
@@ -110,7 +113,12 @@ def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str
 @_number
 def diff(mount_point: str, number: int) -> None:
     """Print what this machine changed compared with the version of the others, as diff -u does."""
-    ours, theirs = Resolution(ConflictFiles(mount_point), _find(mount_point, number)).two_files()
+    resolution = Resolution(ConflictFiles(mount_point), _find(mount_point, number))
+    if links := resolution.two_links():
+        for sign, link in zip("-+", reversed(links), strict=True):
+            click.echo(on_one_line(shown(f"{sign}{link} -> {os.readlink(link)}")))
+        return
+    ours, theirs = resolution.two_files()
     if shutil.which("diff") is None:
         raise Failure(Exit.LACKING, shown(f"diff is not installed; compare {theirs} with {ours}"))
     done = subprocess.run(["diff", "-u", "--", theirs, ours], check=False)
@@ -146,6 +154,12 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
         raise Failure(
             Exit.USAGE, f"say which conflicts, and then {OURS}, {THEIRS}, {BOTH}, or --with COMMAND"
         )
+    if list(numbers) != [ALL] and (wrong := [one for one in numbers if not one.isdecimal()]):
+        raise Failure(
+            Exit.USAGE,
+            f"{on_one_line(wrong[0])} is not a number: give numbers or {ALL}, and then one of"
+            f" {OURS}, {THEIRS}, {BOTH} and --with COMMAND",
+        )
     failures: list[Failure] = []
     for one in _chosen(mount_point, numbers):
         try:
@@ -176,6 +190,6 @@ def _chosen(mount_point: str, words: Iterable[str]) -> list[ConflictEntry]:
         return list(known.values())
     for word in words:
         if word not in known:
-            there = ", ".join(known) if known else f"{count(0, 'conflict')}"
-            raise Failure(Exit.WRONG, f"there is no conflict {word}; there are: {there}")
-    return [known[word] for word in words]
+            there = f"there are: {', '.join(known)}" if known else "none is unresolved"
+            raise Failure(Exit.WRONG, f"there is no conflict {word}; {there}")
+    return [known[word] for word in dict.fromkeys(words)]

@@ -8,6 +8,7 @@ as they need it.
 import logging
 import os
 import select
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -161,6 +162,10 @@ def _options(
         raise Failure(Exit.USAGE, error.detail) from None
     if warning := fallback_warning(options):
         say(warning)
+    for command in options.on_conflict[:1]:
+        # The mount runs the command in the root directory.
+        if shutil.which(os.path.join("/", command) if "/" in command else command) is None:
+            say(f"warning: on_conflict: {click.format_filename(command)} is not an executable file")
     return options
 
 

@@ -87,3 +87,13 @@ def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch)
     monkeypatch.setenv("XDG_CACHE_HOME", str(laptop.folder))
     assert embedded.call("salvage", laptop.point, stage / "out").returncode == Exit.OK
     assert (stage / "out" / "files" / "gone" / "file").read_text() == "a week of work"
+
+
+@pytest.mark.full
+def test_reconnect_names_the_remedy_after_access_was_removed(embedded):
+    _, laptop, _ = offline_laptop(embedded, *VOLUME)
+    (laptop.point / "shared").write_text("work")
+    embedded.call("access", "remove", embedded.folder, "laptop")
+    done = embedded.call("reconnect", laptop.point, check=False)
+    assert (done.returncode, "no server answers" in done.stderr) == (Exit.UNREACHABLE, False)
+    assert "with a new token" in done.stderr

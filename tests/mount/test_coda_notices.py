@@ -64,6 +64,14 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
     assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o750, 10**9)
 
 
+def test_a_missing_command_is_named_when_mounting(embedded, office, stage):
+    point = stage / "laptop"
+    point.mkdir()
+    done = call("mount", *CODA, "-o", "on_conflict=/nonesuch", embedded.folder, point)
+    call("umount", point)
+    assert done.stderr.count("/nonesuch is not an executable file") == 1
+
+
 def test_a_command_in_the_mount_reads_the_files_in_conflict(embedded, office, stage):
     seen = stage / "seen"
     (office / AWKWARD).write_text("base")

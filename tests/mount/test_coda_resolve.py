@@ -272,6 +272,29 @@ def test_ours_does_not_delete_own_work_that_others_have_moved(desk, order, is_ne
     desk.check({"c": "chapter c"})
 
 
+def test_messages_about_moves_links_and_wrong_arguments(desk):
+    write(desk.there, "base", "moved", "two\nlines")
+    desk.leave()
+    for side, word in ((desk.here, "ours"), (desk.there, "theirs")):
+        (side / "moved").rename(side / f"by {word}")
+        (side / "link").symlink_to(f"to {word}")
+        write(side, word, "two\nlines")
+    assert r"two\nlines" in desk.run("reconnect", "--plan")
+    listed = desk.come_back()
+    assert r"two\nlines" in desk.run("conflicts list")
+    shown = desk.run("conflicts show", listed["by theirs"]["number"])
+    assert ("by ours" in shown, f"{desk.here}/by theirs" in shown) == (True, True)
+    assert desk.resolve(listed["by theirs"], "ours", code=1).endswith("with: theirs\n")
+    link = listed["link"]
+    lines = desk.run("conflicts diff", link["number"]).splitlines()
+    assert lines == [f"-{desk.here}/link -> to theirs", f"+{desk.copy(link)} -> to ours"]
+    assert "not a number" in desk.resolve(link, "ours", "--with", "true", code=2)
+    assert desk.resolve(link, link["number"], "both").count("is resolved") == 1
+    desk.resolve("all", "theirs")
+    assert "none is unresolved" in desk.resolve(link, "both", code=1)
+    assert "1<=x<=1000" in desk.run("hoard add", "--priority", 10**30, code=2)
+
+
 def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")

@@ -339,7 +339,7 @@ class Merger:
             except TideError as error:
                 if error.code is not Code.NOT_EMPTY:
                     raise
-                detail = "it was removed here, and others have changed what is in it: it stays"
+                detail = "it was removed here, and has entries or snapshots of others: it stays"
                 await self._note_stays(place, detail, change.target, there)
                 return
         self._places.moved(*place, None)
@@ -535,7 +535,7 @@ class Merger:
                     await self._places.lost_name(change.displaced)
                 return  # it is where it should be
         detail = f"it was moved to {self._places.path(*new)} here, and others have moved it, too"
-        self._places.report(Why.MOVED, old, detail)
+        self._places.report(Why.MOVED, old, detail, theirs=now)
 
     # --- attributes
 
@@ -563,7 +563,7 @@ class Merger:
         known = self._tree.inode(inode)
         if known is None or not known.links or inode in self._left:
             return
-        detail = "only its attributes were changed here, and others have removed it"
+        detail = "only its attributes were changed here, and others have removed or replaced it"
         self._places.report(Why.UPDATE_REMOVE, self._places.place_of(inode), detail)
 
     async def _set_xattr(self, request: SetXattr | RemoveXattr, change: LoggedChange) -> None:

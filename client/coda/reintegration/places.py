@@ -271,7 +271,7 @@ class Places:
         """The servers' number of a directory in which a name will be changed. If others have
         removed it, it is made again. ACCESS_DENIED: they have taken away the permission."""
         if directory == NOWHERE:
-            raise TideError(Code.INVALID, "nobody knows where it was")
+            raise TideError(Code.INVALID, "its directory is unknown, or outside this mount")
         now = await self._remote.attributes(directory)
         if now is not None:
             self.check_writable(directory, now)
