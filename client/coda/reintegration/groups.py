@@ -118,9 +118,15 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
     if group is None or not group.replaced or not is_simple(group, tree):
         return None
     requests = map(request_of, group.changes.values())
-    if any(map(log.is_renamed, requests)) or any(one.is_unclear for one in group.changes.values()):
+    if any(map(log.is_renamed, requests)) or any(map(_may_be_applied, group.changes.values())):
         return None  # the rules for single changes have begun with it
     return group
+
+
+def _may_be_applied(change: LoggedChange) -> bool:
+    """Whether the servers may have applied a change in a way that the check of a save misses. A
+    rename over a file cannot be missed: the name has another inode."""
+    return change.is_unclear and not change.displaced
 
 
 def _first_replaced(log: ChangeLog, inode: int) -> Place | None:

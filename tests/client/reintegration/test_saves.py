@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from msgspec import structs
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -54,6 +55,20 @@ async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two):
         assert await anna.tree() == await bert.tree() == {F: b"old"}
         (conflict,) = anna.conflicts()
         assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, b"second")
+
+
+async def test_a_rename_without_a_reply_stays_in_its_chain_of_saves(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.leave()
+        await play(anna, replace(b"first"))
+        *_, (number, rename) = anna.local.log.all()
+        anna.local.log.put(number, structs.replace(rename, is_unclear=True))
+        await play(anna, replace(LARGE))
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+        assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
 
 
 async def test_the_second_name_of_a_refused_file_is_refused(autojump_clock, two):
