@@ -159,7 +159,7 @@ class DisconnectableServers:
         self.interrupted: Callable[[], None] = lambda: None
         """Called when the mount goes offline, comes back, or has lost its session."""
         self.sync_with_log: Callable[[int], None] = lambda inode: None
-        """Called with the other files of a set when one of its files is stored offline."""
+        """Called with the other files of a set when one of them is created or stored offline."""
         self.log_writes: LogWrites | None = None
         self.must_review: Callable[[], bool] = lambda: False
         """Whether open files must be compared with the servers before the mount is connected."""
@@ -385,6 +385,8 @@ class DisconnectableServers:
             return then(
                 self._remote.start(self.numbers.to_servers(request)), self._learner(request)
             )
+        if isinstance(request, Create):
+            self._sync_set_with_log((request.parent, request.name))
         return reply  # type: ignore[no-any-return]
 
     async def _merged_listing(self, request: Any) -> Any:
@@ -604,12 +606,16 @@ class DisconnectableServers:
             if not always:
                 return None
             self._enter(State.REINTEGRATING)
-        tree = self._emulator.tree
-        if (place := tree.place(inode)) and (files := self._emulator.log.sets.of(place)):
-            for other in files.places:
-                if other != place and (member := tree.find(*other)):
-                    self.sync_with_log(member)
+        if place := self._emulator.tree.place(inode):
+            self._sync_set_with_log(place)
         return self._emulator.store(inode, size, stored_bytes, mtime_ns, base, is_unclear=was_sent)
+
+    def _sync_set_with_log(self, place: tuple[int, bytes]) -> None:
+        """A logged change of one file of a set is useless without the other files."""
+        files = self._emulator.log.sets.of(place)
+        for other in files.places if files else ():
+            if other != place and (member := self._emulator.tree.find(*other)):
+                self.sync_with_log(member)
 
     async def sync(self) -> None:
         """All changes that were made here are on stable storage."""

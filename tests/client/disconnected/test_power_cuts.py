@@ -140,3 +140,14 @@ async def test_a_synced_journal_survives_with_its_cached_database(autojump_clock
             await file.fsync()
             await lose_power(anna, seed)
             assert await anna.tree() == {"/db": 4 * OLD, "/db-wal": NEW}, f"seed {seed}"
+
+
+async def test_an_empty_journal_survives_with_its_cached_database(autojump_clock):
+    for seed in range(deep(5)):
+        async with laptops("anna", "bert") as (anna, bert):
+            await bert.put("/db", 4 * OLD)
+            await anna.leave()
+            file = await anna.user.create((b"db-wal",), 0o644)
+            await file.fsync()
+            await lose_power(anna, seed)
+            assert await anna.tree() == {"/db": 4 * OLD, "/db-wal": b""}, f"seed {seed}"
