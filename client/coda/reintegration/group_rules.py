@@ -151,7 +151,7 @@ class GroupRules:
             try:
                 if attempts < ATTEMPTS_MAX and await self._send(group, files):
                     return True
-                self._alone.update(group.changes)
+                self._alone.update(group.changes if files else _up_to_unclear(group))
                 return False
             except TideError as error:
                 if error.code in UNREACHABLE:
@@ -300,6 +300,13 @@ class GroupRules:
             if not is_used and not any((await self._sender.look(places)).values()):
                 return name
         raise AssertionError("there is always a next name")
+
+
+def _up_to_unclear(group: Group) -> list[int]:
+    """The changes of a save that go alone. If the servers have applied a change whose reply was
+    lost, the changes after it are a save of their own."""
+    unclear = [number for number, change in group.changes.items() if change.is_unclear]
+    return [number for number in group.changes if not unclear or number <= unclear[-1]]
 
 
 def _frees_name(item: Item) -> bool:

@@ -71,6 +71,22 @@ async def test_a_rename_without_a_reply_stays_in_its_chain_of_saves(autojump_clo
         assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
 
 
+async def test_the_save_after_an_applied_rename_without_a_reply_is_whole(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.put(G, b"first")
+        await anna.leave()
+        await anna.move(G, F)
+        ((number, rename),) = anna.local.log.all()
+        anna.local.log.put(number, structs.replace(rename, is_unclear=True))
+        await bert.move(G, F)
+        await play(anna, replace(LARGE))
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await bert.tree() == {F: b"first"}
+        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
+
+
 async def test_the_second_name_of_a_refused_file_is_refused(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
