@@ -48,7 +48,8 @@ def lowest_versions():
     """Each dependency, pinned to the lower bound that setup.cfg declares."""
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
-    return [one.replace(">=", "==") for one in config["options"]["install_requires"].split()]
+    lines = config["options"]["install_requires"].strip().splitlines()
+    return [one.replace(">=", "==") for one in lines]
 
 
 def install_and_use(python, folder, *requirements):
