@@ -196,7 +196,8 @@ class GroupRules:
     def _with_their_permissions(self, plan: Plan) -> Plan:
         """A new file gets the permissions that others have given to the file that it replaces. Its
         logged attributes would undo that, so they become a part of the group."""
-        group, permissions, changes = plan.group, {}, {}
+        group, permissions = plan.group, {}
+        changes: dict[int, LoggedChange] = {}
         for place in group.replaced:
             new, base = group.after[place], self._log.base(group.before[place])
             known, now = self._tree.inode(new), plan.found[place]
