@@ -19,7 +19,7 @@ import trio
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
-from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
+from ....fs.messages.meta import Publish, RemoveXattr, Rename, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as Why
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import Numbers
@@ -87,7 +87,21 @@ class GroupRules:
         """The longest beginning of a run that may be an ordinary batch."""
         await self._their_sets.find(self._their_sets.places(one[0].change for one in units), now)
         plain = takewhile(lambda unit: self.is_ordinary(unit[0].number, unit[0].change), units)
-        return await self._whole_saves(list(plain), now)
+        return await self._whole_saves(await self._before_risky_rename(list(plain)), now)
+
+    async def _before_risky_rename(self, units: list[Unit]) -> list[Unit]:
+        """The units before the first rename that replaces a file by one whose bytes, in the same
+        batch, a quota may refuse. That is no group if the servers have both files already."""
+        written: set[int] = set()
+        for at, (item, *_) in enumerate(units):
+            request, change = item.request, item.change
+            if isinstance(request, Publish) and not self._numbers.is_only_here(request.inode):
+                written.add(request.inode)
+            elif isinstance(request, Rename) and change.displaced and change.target in written:
+                there = self._numbers.there(request.new_parent)
+                if await self._questions.limited([there]):
+                    return units[:at]
+        return units
 
     async def _whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
         """The longest beginning of a run in which no save can fail half-way. ``now``: the files

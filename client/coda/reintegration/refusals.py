@@ -83,7 +83,7 @@ class Refusals:
         if known is None or (error is None and self._uploads.has(inode)):
             return False
         if isinstance(request, Publish):
-            if error is None or not self._uploads.has(inode):
+            if error is None or not self._uploads.has(inode) or self._keeps_name(inode):
                 return False
             await self._keep(inode, error)
         elif isinstance(request, SetXattr | RemoveXattr):
@@ -97,6 +97,12 @@ class Refusals:
         elif not isinstance(request, SetAttributes):
             return False
         return True
+
+    def _keeps_name(self, inode: int) -> bool:
+        """Whether no logged change links or renames a file. Its bytes then make a second attempt
+        to create it."""
+        own = map(self._log.change, self._log.trails.of(inode).own)
+        return not any(isinstance(request_of(change), Link | Rename) for change in own)
 
     async def report(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
         """Put a change on the list of conflicts, and keep its bytes."""
@@ -154,9 +160,11 @@ class Refusals:
 
     async def _remove_placeholder(self, inode: int) -> bool:
         """Remove the empty file that a batch has created for refused bytes, unless others have
-        written, moved or linked it; whether it is removed."""
+        written, moved or linked it; whether it is removed. An empty file that is about to replace
+        another one is such a file, too: it was created before the mount went offline."""
         base = self._log.base(inode)
-        if base is None or not base.is_placeholder:
+        is_temporary = self._replaced(inode, self._final_place(inode)) is not None
+        if base is None or not (base.is_placeholder or (is_temporary and not base.attributes.size)):
             return False
         own = (request_of(self._log.change(at)) for at in self._log.trails.of(inode).own)
         places = {

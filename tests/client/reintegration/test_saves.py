@@ -87,7 +87,7 @@ async def test_the_save_after_an_applied_rename_without_a_reply_is_whole(autojum
         assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
 
 
-async def test_the_second_name_of_a_refused_file_is_refused(autojump_clock, two):
+async def test_a_refused_file_is_listed_under_its_last_name(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
@@ -96,9 +96,8 @@ async def test_the_second_name_of_a_refused_file_is_refused(autojump_clock, two)
         anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"old"}
-        first, second = anna.conflicts()
-        assert (first.kind, kept(anna, first)) == ("refused", b"new")
-        assert (second.kind, second.path) == ("refused", G)
+        (conflict,) = anna.conflicts()
+        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", G, b"new")
 
 
 @each_way
@@ -221,3 +220,16 @@ async def test_a_file_that_was_saved_and_removed_stays_under_its_name(autojump_c
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"bert"}
         assert [(one.kind, one.path) for one in anna.conflicts()] == [("remove/update", F)]
+
+
+async def test_a_temporary_file_that_the_servers_have_replaces_nothing_if_it_is_refused(
+    autojump_clock, two
+):
+    async with two() as (anna, bert):
+        await play(anna, [("put", F, b"old"), ("put", "/f.new", b"")])
+        await anna.leave()
+        await play(anna, replace(LARGE[:3000]))
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"old"}
+        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE[:3000])]
