@@ -46,7 +46,7 @@ class LocalServers(Protocol):
         ...
 
     def needs_servers(self, what: str, *, publishes: bool = False) -> AbstractContextManager[None]:
-        """For work that cannot go on without servers: NOT_CACHED as soon as there are none.
+        """For work that needs the servers: NOT_CACHED as soon as the mount is disconnected.
         ``publishes``: also when the session expires."""
         ...
 

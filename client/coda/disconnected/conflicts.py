@@ -1,4 +1,4 @@
-"""The list of conflicts: changes of this machine that could not be carried out as they were made.
+"""The list of conflicts: offline changes that could not be applied as they were made.
 
 Nothing is lost by a conflict. The servers' version stays where it is, and this machine's is beside
 it under a telling name, or described here. An entry stays in the list until a person resolves it.

@@ -565,7 +565,7 @@ class DisconnectableServers:
 
     @contextmanager
     def needs_servers(self, what: str, *, publishes: bool = False) -> Iterator[None]:
-        """For work that cannot go on without servers: NOT_CACHED as soon as there are none.
+        """For work that needs the servers: NOT_CACHED as soon as the mount is disconnected.
         ``publishes``: also when the session expires, as the machine may have slept for days."""
         scope = trio.CancelScope()
         self._working.add(scope)

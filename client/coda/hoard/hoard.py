@@ -259,7 +259,7 @@ def open_hoard(
     vfs: Vfs,
     nursery: trio.Nursery,
 ) -> Hoard:
-    """The hoard of a mount, and everything else that prepares it for the time without servers."""
+    """The hoard of a mount, and everything else that prepares it for offline use."""
     hoard = Hoard(local, servers, containers, vfs)
     used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
     cached = CachedVersions(local.tree, containers, vfs.core.metadata)
