@@ -14,6 +14,7 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Message, Request, method
+from .health import Alert
 from .places import ChunkPlace
 
 R = TypeVar("R", bound=Message)
@@ -200,6 +201,8 @@ class Status(Message):
     snapshot_bytes: int = 0
     """Data that only snapshots have. Like the next field, it is not part of ``stored_bytes``."""
     trash_bytes: int = 0
+    alerts: list[Alert] = msgspec.field(default_factory=list)
+    """The findings of the health checks. Each is also a sentence in ``problems`` or ``notes``."""
 
 
 # --- reads -----------------------------------------------------------------------------------

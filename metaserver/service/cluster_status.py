@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ...fs.attributes import Kind
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
+from ...fs.messages.health import NOTICE
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.meta import GetSpace, ServerStatus, Space, Status
 from ...fs.messages.volumes import Volume
@@ -20,6 +21,7 @@ from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
 from . import draining
 from .group_status import GroupView
+from .health.checks import alerts
 from .leader import Leader
 from .member_status import MemberView
 
@@ -95,6 +97,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
 def status(leader: Leader, view: MemberView, incidents: IncidentLog, *, limited: bool) -> Status:
     """For `tidefs status`. ``limited``: the access of the machine that asks is limited."""
     totals, trash = leader.state.totals, leader.state.tables.trash
+    found = alerts(leader)
     return Status(
         cluster=totals.cluster,
         term=leader.term,
@@ -107,12 +110,14 @@ def status(leader: Leader, view: MemberView, incidents: IncidentLog, *, limited:
         chunks_missing_copies=leader.maintenance.summary.chunks,
         servers=_members(leader, view) + _servers(leader),
         problems=_problems(leader, view, incidents)
-        + leader.snapshot_keeper.problems(with_paths=not limited),
+        + leader.snapshot_keeper.problems(with_paths=not limited)
+        + [alert.sentence() for alert in found if alert.severity != NOTICE],
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,
-        notes=list(_notes(leader, view)),
+        notes=[*_notes(leader, view), *(one.sentence() for one in found if one.severity == NOTICE)],
         snapshot_bytes=leader.state.tables.history.space.of(TOTAL),
         trash_bytes=trash.stored_bytes(),
+        alerts=found,
     )
 
 
