@@ -263,7 +263,7 @@ class GroupRules:
     async def _send_set(self, group: Group, files: FileSet) -> bool:
         async with self._sender.copies(group) as copies:
             found = await self._sender.look(list(group.after))
-            if self._differs(group, files, found):
+            if await self._differs(group, files, found):
                 return await self._fork(group, files, found)
             if not (is_simple(group, self._tree) and self._has_homes(group)):
                 return False
@@ -271,14 +271,17 @@ class GroupRules:
             plan = plan._replace(targets={i: now for i, now in plan.targets.items() if i in copies})
             return self._sender.is_possible(plan) and await self._sender.send(plan, copies)
 
-    def _differs(self, group: Group, files: FileSet, found: Found) -> bool:
+    async def _differs(self, group: Group, files: FileSet, found: Found) -> bool:
         """Whether others have changed a set. A companion that both sides have removed is no
-        difference."""
+        difference, nor is a file to which both have written the same bytes."""
         for place, inode in group.before.items():
             is_removed = found[place] is None and inode not in group.after.values()
             if is_removed and place != files.main:
                 continue
-            if not self._sender.is_unchanged(inode, found[place]):
+            now = found[place]
+            if not self._sender.is_unchanged(inode, now) and not (
+                group.after[place] == inode and await self._sender.is_stored(inode, now)
+            ):
                 return True
         return False
 
@@ -290,7 +293,7 @@ class GroupRules:
             return
         self._places.now_ns = now_ns
         found = await self._sender.look(list(group.after))
-        if self._differs(group, files, found):
+        if await self._differs(group, files, found):
             await self._fork(group, files, found)
 
     async def _fork(self, group: Group, files: FileSet, found: Found) -> bool:

@@ -121,6 +121,14 @@ class GroupSender:
             return False
         return now.data_version == base.data_version or was_only_marked(base, now)
 
+    async def is_stored(self, inode: int, now: Attributes | None) -> bool:
+        """Whether ``now`` is this inode with the bytes that this machine has written. A power loss
+        can make a mount forget that it has stored them."""
+        if now is None or now.inode != self._numbers.there(inode):
+            return False
+        is_written = self._uploads.has(inode) and self._is_written(inode)
+        return is_written and await self._uploads.is_equal(inode, now)
+
     def plan(self, group: Group, found: Found) -> Plan:
         """The plan for a group whose names are unchanged on the servers."""
         old = {inode: found[place] for place, inode in group.before.items() if inode}

@@ -203,3 +203,18 @@ async def test_a_main_file_that_was_not_read_since_the_remount_is_copied(autojum
         await anna.come_back()
         ours = {COPY: b"base", f"{COPY}-wal": b"anna"}
         assert await bert.tree() == {DB: b"base", WAL: b"bert", **ours}
+
+
+async def test_a_companion_that_the_servers_already_have_is_no_conflict(autojump_clock, two):
+    """After a power loss, a mount can send a file again that it has stored before."""
+    async with two() as (anna, bert):
+        await play(anna, [("put", DB, b"base"), ("put", WAL, b"wal0")])
+        await anna.leave()
+        file = await anna.user.open((b"app.db",))
+        await file.lock(1, WHOLE, wait=False, flock=False)
+        await file.close()
+        await anna.put(WAL, b"same")
+        await bert.put(WAL, b"same")
+        await anna.come_back()
+        assert await bert.tree() == await anna.tree() == {DB: b"base", WAL: b"same"}
+        assert anna.conflicts() == []
