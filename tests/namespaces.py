@@ -29,6 +29,11 @@ class Net:
         namespace = f"/run/netns/{self._prefix}-{part}"
         return ["nsenter", f"--net={namespace}", *map(str, command)]
 
+    def pids(self, part: str) -> list[int]:
+        """The processes that run there."""
+        listed = subprocess.check_output(["ip", "netns", "pids", f"{self._prefix}-{part}"])
+        return [int(pid) for pid in listed.split()]
+
     def __enter__(self) -> "Net":
         run("ip", "netns", "add", f"{self._prefix}-hub")
         run(*self.inside("hub", "ip", "link", "add", "bridge", "type", "bridge"))

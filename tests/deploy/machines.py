@@ -14,12 +14,24 @@ class Machine:
         self.name = name
         self.folder = folder / name
         self.folder.mkdir()
+        self.home = self.folder
+
+    def _command(self, words):
+        named = ["unshare", "--uts", "sh", "-c", f'hostname {self.name}; exec "$@"', "sh"]
+        return self.net.inside(self.name, *named, *TIDEFS, *map(str, words))
+
+    def _environment(self):
+        return {**os.environ, "XDG_CONFIG_HOME": str(self.home)}
+
+    def start(self, *words, output):
+        """Start a command that stays in the foreground."""
+        command = self._command(words)
+        return subprocess.Popen(command, env=self._environment(), stdout=output, stderr=output)
 
     def tidefs(self, *words, check=True):
-        command = ["unshare", "--uts", "sh", "-c", f'hostname {self.name}; exec "$@"', "sh"]
         done = subprocess.run(
-            self.net.inside(self.name, *command, *TIDEFS, *map(str, words)),
-            env={**os.environ, "XDG_CONFIG_HOME": str(self.folder)},
+            self._command(words),
+            env=self._environment(),
             capture_output=True,
             text=True,
             timeout=100,
