@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ..fs.discovery.leader_search import LeaderSearch
 from ..fs.discovery.leader_watch import Leader
 from ..fs.discovery.members import Members
+from ..fs.discovery.remembered import MemberMemory
 from ..fs.errors import Code, TideError
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
@@ -84,6 +85,7 @@ class Reporter:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._damage.complete, store)
             search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
+            await search.use(MemberMemory(self._ports.disk, place.server, self._metaservers))
 
             async def register(leader: Leader) -> _Registration:
                 return await self._register(leader.peer, place, store, fence)

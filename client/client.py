@@ -11,6 +11,7 @@ from typing import NamedTuple
 import trio
 
 from ..fs.discovery.members import Readdress
+from ..fs.discovery.remembered import MemberMemory
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, CONTAINERS_BYTES, FIRST_LINK_TIMEOUT_MS
 from ..fs.ports import Ports
@@ -54,6 +55,8 @@ class Identity(NamedTuple):
     pid: int
     readdress: Readdress | None = None
     """Gives the current ``addresses``, if they can change."""
+    memory: MemberMemory | None = None
+    """The members that this machine remembers."""
 
 
 class Standing(NamedTuple):
@@ -159,7 +162,7 @@ async def open_client(
     who = SessionOwner(
         identity.host, identity.pid, options.timeout_ms, promises=claims or mode.promises
     )
-    meta = MetaClient(ports, identity.addresses, who, identity.readdress, counters)
+    meta = MetaClient(ports, identity.addresses, who, identity.readdress, counters, identity.memory)
     tasks: trio.Nursery = await nursery.start(_hold_tasks)
     tasks.start_soon(meta.run)
     try:

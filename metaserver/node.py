@@ -11,6 +11,7 @@ import trio
 
 from ..fs.access.authority_files import AuthorityFiles
 from ..fs.access.guard import Guard
+from ..fs.discovery.remembered import MemberMemory
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
 from ..fs.ports import Ports
@@ -122,6 +123,9 @@ class _Node:
         self._receiver = receiver
         self._nursery = nursery
         addresses = MemberAddresses(config.server, config.host, config.places)
+        if access is not None and config.access:
+            memory = MemberMemory(access.disk, config.server)
+            nursery.start_soon(self._remember_members, memory, addresses)
         self._transport = Transport(ports, self._identity, addresses, driver.deliver, nursery)
         self._transport.learn(driver.core.configuration)
         self._sender = SnapshotSender(
@@ -171,6 +175,14 @@ class _Node:
             self._nursery.start_soon(self._admission.run)
         for listener in listeners:
             self._nursery.start_soon(self._serve, listener)
+
+    async def _remember_members(self, memory: MemberMemory, addresses: MemberAddresses) -> None:
+        """Store the members outside of the data directory: commands need them if that is lost."""
+        addresses.remembered = await memory.load()
+        self._nursery.start_soon(memory.run)
+        while True:
+            memory.learned(self._view.configuration())
+            await self._router.wait_other_than(self._driver.core.configuration)
 
     async def wait_if_alone(self) -> None:
         """Wait until this member leads, if it is alone in its group. It needs no election; only a

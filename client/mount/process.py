@@ -19,6 +19,7 @@ import trio
 from ...fs.access.keyring import client_network
 from ...fs.attributes import Attributes
 from ...fs.discovery.members import Readdress
+from ...fs.discovery.remembered import MemberMemory
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import FIRST_LINK_TIMEOUT_MS
@@ -67,6 +68,8 @@ class MountRequest(NamedTuple):
     """The inode at the mount point; for a snapshot, the highest directory that may be used."""
     identity: Path | None = None
     """The folder with the identity for the ports of the servers; None: the user may have one."""
+    memory: MemberMemory | None = None
+    """The members that this machine remembers."""
 
 
 async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None:
@@ -97,7 +100,9 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
 async def _mount_and_serve(
     request: MountRequest, on_ready: Callable[[], None], end: "_End", nursery: trio.Nursery
 ) -> None:
-    identity = Identity(request.addresses, socket.gethostname(), os.getpid(), request.readdress)
+    identity = Identity(
+        request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
+    )
     counters = Counters()
     ports = Ports(
         RealClock(),

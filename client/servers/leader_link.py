@@ -15,6 +15,7 @@ from ...fs.codec import pack
 from ...fs.discovery.leader_search import LeaderSearch
 from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
+from ...fs.discovery.remembered import MemberMemory
 from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_PATIENCE_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
@@ -119,6 +120,7 @@ class LinkKeeper:
         opens: OpenInodes,
         events: LinkEvents,
         readdress: Readdress | None = None,
+        memory: MemberMemory | None = None,
     ) -> None:
         self.session: Session | None = None
         """The present one, if it has not expired as far as is known."""
@@ -131,6 +133,7 @@ class LinkKeeper:
         self._opens = opens
         self._events = events
         self._readdress = readdress
+        self._memory = memory
         self._search: LeaderSearch | None = None
         self._link: Link | None = None
         self._nursery: trio.Nursery | None = None
@@ -214,6 +217,8 @@ class LinkKeeper:
             self._give_up_if_final,
             self._readdress,
         )
+        if self._memory is not None:
+            await search.use(self._memory)
         nursery.start_soon(self._watch_suspension)
         pace = Backoff(self._ports.randomness)
         peer: Peer | None = None
@@ -375,6 +380,9 @@ class LinkKeeper:
             is_final = all(
                 address in trouble and trouble[address].code in FINAL_ERRORS
                 for address in addresses
+            ) and all(  # the configured addresses may belong to another cluster by now
+                address in trouble and trouble[address].code is not Code.NOT_LEADER
+                for address in self._members.remembered
             )
         if is_final:
             self._final_error = next(

@@ -22,6 +22,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
+from ...fs.discovery.remembered import MemberMemory
 from ...fs.errors import Code, TideError
 from ...fs.limits import FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request
@@ -57,6 +58,7 @@ class MetaClient:
         owner: SessionOwner,
         readdress: Readdress | None = None,
         counters: Counters | None = None,
+        memory: MemberMemory | None = None,
     ) -> None:
         self._ports = ports
         self._timeout_ms = owner.timeout_ms
@@ -68,7 +70,7 @@ class MetaClient:
         self.recalls = 0
         """Counts what may have ended promises: recalls, and new connections."""
         self._opens = OpenInodes()
-        self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress)
+        self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
         self._inflight = InflightRequests(self._links, self._opens, self._slots, self)
         self._events: SessionEvents | None = None

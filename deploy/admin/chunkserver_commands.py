@@ -8,8 +8,9 @@ Each function returns sentences about what was done.
 
 import math
 from collections.abc import Sequence
+from functools import partial
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.labels import check_labels, value_of
 from ...fs.messages.chunkservers import (
     DOWN,
@@ -28,6 +29,8 @@ from ..local_cluster.cluster import Cluster
 from ..local_cluster.folder import locked
 from ..local_cluster.processes import elapsed_ms, now_ns
 from .chunkserver_view import ask, find, name_of, watch
+from .own_servers import allow
+from .server_names import short_name
 from .target import Target
 
 SAY_EVERY_MS = 5_000
@@ -41,18 +44,12 @@ def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) ->
         check_labels(labels)
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
-    if cluster.file.elsewhere:
-        raise Failure(
-            Exit.USAGE,
-            f"{cluster.folder} has servers of a cluster on another machine, which lets in each of"
-            " them: use `tidefs invite` there, and `tidefs join` here, with another folder",
-        )
     chunkserver_slots.check_number(cluster, number)
     _check_separates(ask(target, ListChunkservers()), labels)
     with locked(cluster.folder, say):
         cluster = target.reopen()
         chunkserver_slots.check_number(cluster, number)
-        new = chunkserver_slots.add_chunkservers(cluster, number, labels)
+        new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
         cluster.start(say, only=[member.name for member in new])
     _wait_noticed(target, [member.server for member in new], up=True)
     names = ", ".join(member.name for member in new)
@@ -87,10 +84,33 @@ def drain(target: Target, words: Sequence[str]) -> list[str]:
         ) from None
     if progress.down:
         return [f"{one} is down: what it had is copied from others" for one in progress.down]
+    if remote := _remote(target, servers):
+        return [
+            f"{name_of(target, one)}: empty; {_how_to_remove(target, one, one in remote)}"
+            for one in servers
+        ]
     return [
         f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(words)}` stops and"
         " forgets it"
     ]
+
+
+def _remote(target: Target, servers: Sequence[int]) -> list[int]:
+    """Those of the servers that a command with this SOURCE cannot stop."""
+    local = [] if target.cluster is None else [one.server for one in target.cluster.file.members]
+    return [one for one in servers if one not in local]
+
+
+def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
+    command = f"`tidefs chunkserver remove {target.name} {name_of(target, server)}`"
+    if not is_remote:
+        return f"{command} stops and forgets it"
+    place = target.servers(CHUNKSERVER).places.get(server)
+    if place is None or not short_name(place):
+        return f"stop its process; then {command} forgets it"
+    return (
+        f"on {place.host}, `tidefs chunkserver remove DIR {short_name(place)}` stops and forgets it"
+    )
 
 
 class _Progress:
@@ -133,6 +153,10 @@ def remove(target: Target, words: Sequence[str]) -> list[str]:
     servers = find(target, words)
     names = [name_of(target, one) for one in servers]
     ask(target, ForgetChunkservers(servers, check_only=True))
+    running = {one.server for one in ask(target, ListChunkservers()).servers if one.state != DOWN}
+    for server in running.intersection(_remote(target, servers)):
+        remedy = _how_to_remove(target, server, is_remote=True)
+        raise TideError(Code.IN_USE, f"{name_of(target, server)} still runs: {remedy}")
     if target.cluster is None:
         ask(target, ForgetChunkservers(servers))
         return [f"{name} is forgotten" for name in names]

@@ -11,10 +11,11 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.base import Message, Request
 from ...fs.messages.chunkservers import UP, Chunkserver, Chunkservers, ListChunkservers
 from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.meta import GetStatus
 from ..console import say
 from ..exits import Exit, Failure
 from .rpc_client import RpcClient, run_with_client
-from .target import ID_PREFIX_MIN, Target
+from .target import Target
 
 R = TypeVar("R", bound=Message)
 T = TypeVar("T")
@@ -83,10 +84,11 @@ def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
 
 def reports(target: Target) -> list[ChunkserverReport]:
     """All chunkservers, those in the folder first."""
-    names = names_in(target)
+    target.learn_servers(ask(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
     found = [
         ChunkserverReport(
-            name=names.get(one.server, ""),
+            name=names.label(one.server),
             id=server_name(ServerId(one.server)),
             host=one.host,
             labels=list(one.labels),
@@ -97,7 +99,16 @@ def reports(target: Target) -> list[ChunkserverReport]:
         )
         for one in ask(target, ListChunkservers()).servers
     ]
-    return sorted(found, key=lambda one: (not one.name, len(one.name), one.name, one.id))
+    return sorted(
+        found,
+        key=lambda one: (
+            not one.name,
+            one.name.rpartition(":")[0],
+            len(one.name),
+            one.name,
+            one.id,
+        ),
+    )
 
 
 def _state(one: Chunkserver) -> str:
@@ -106,35 +117,21 @@ def _state(one: Chunkserver) -> str:
     return "draining" if one.chunks else "empty"
 
 
-def names_in(target: Target) -> dict[int, str]:
-    """The names of the chunkservers in the folder by id."""
-    if target.cluster is None:
-        return {}
-    return {one.server: one.name for one in target.cluster.file.of(CHUNKSERVER)}
-
-
 def name_of(target: Target, server: int) -> str:
-    """The name of a chunkserver in the folder, or its id."""
-    return names_in(target).get(server) or server_name(ServerId(server))
+    """The name of a chunkserver, or its id."""
+    return target.servers(CHUNKSERVER).name_of(server)
 
 
 def find(target: Target, words: Sequence[str]) -> list[int]:
-    """The ids of chunkservers by name, id, or the beginning of an id. Failure(USAGE): none or more
-    than one has it."""
+    """The ids of chunkservers by name, host, id, or the beginning of an id. Failure(USAGE): none or
+    more than one has it."""
     listed = [one.server for one in ask(target, ListChunkservers()).servers]
-    known = list(dict.fromkeys([*names_in(target), *listed]))
+    target.learn_servers(ask(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
     found: list[int] = []
     for word in words:
-        fits = [one for one in known if name_of(target, one) == word] or [
-            one
-            for one in known
-            if len(word) >= ID_PREFIX_MIN and server_name(ServerId(one)).startswith(word.lower())
-        ]
-        if len(fits) != 1:
-            there = ", ".join(name_of(target, one) for one in known)
-            why = "is the beginning of several ids" if fits else "is no chunkserver of this cluster"
-            raise Failure(Exit.USAGE, f"{word} {why}; there are: {there}")
-        if fits[0] in found:
-            raise Failure(Exit.USAGE, f"{name_of(target, fits[0])} is named twice")
-        found += fits
+        server = names.find(word, listed, "is no chunkserver of this cluster")
+        if server in found:
+            raise Failure(Exit.USAGE, f"{names.name_of(server)} is named twice")
+        found.append(server)
     return found

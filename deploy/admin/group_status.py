@@ -7,13 +7,22 @@ import msgspec
 from ...fs.messages.hello import METASERVER
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_lost
-from .group_view import JOINING, LEADER, REMOVED, GroupView, MemberView, full_disk, no_leader_error
+from .group_view import (
+    JOINING,
+    LEADER,
+    REMOVED,
+    GroupView,
+    MemberView,
+    full_disk,
+    no_leader_error,
+)
 from .rpc_client import RpcClient
 from .state_digests import Verification, compare
 from .target import Target
 
 DOWN = "down"
 FAR_BEHIND = 10_000
+HEARD_MS = 500
 _SECOND_NS = 10**9
 
 
@@ -103,7 +112,10 @@ def _in_order(target: Target, view: GroupView) -> list[MemberView]:
     order = list(target.names())
     return sorted(
         view.members,
-        key=lambda one: (order.index(one.server) if one.server in order else len(order), one.id),
+        key=lambda one: (
+            order.index(one.server) if one.server in order else len(order),
+            target.name_of(one.server),
+        ),
     )
 
 
@@ -111,10 +123,11 @@ def _member(target: Target, view: GroupView, one: MemberView, now_ns: int) -> Me
     status = one.status
     configuration = view.configuration
     lag, silent_ms = _lag(view, one.server)
+    names = target.servers(METASERVER)
     report = MemberReport(
         id=one.id,
-        name=target.names().get(one.server, ""),
-        host=status.host if status else "",
+        name=names.label(one.server),
+        host=status.host if status else names.host_of(one.server),
         addresses=one.addresses,
         pid=status.pid if status else 0,
         role=status.role if status else DOWN,
@@ -177,7 +190,7 @@ def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
     name = target.name_of(one.server) if one.server else one.addresses[0]
     status, now = one.status, view.configuration
     if status is None:
-        return [f"{name} does not answer ({one.why})"]
+        return [_silence(name, view, one)]
     if status.role == LEADER and view.leader is not None and view.leader.server != one.server:
         return [f"{name} still believes that it leads in term {status.term}: it was cut off"]
     if status.role == REMOVED or (now is not None and one.server in now.removed):
@@ -189,6 +202,15 @@ def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
     found = full_disk(name, status)
     lag = _lag(view, one.server)[0]
     return found + [f"{name} is {lag:,} records behind the leader"] * (lag > FAR_BEHIND)
+
+
+def _silence(name: str, view: GroupView, one: MemberView) -> str:
+    if not 0 <= _lag(view, one.server)[1] < HEARD_MS:
+        return f"{name} does not answer ({one.why})"
+    return (
+        f"{name} does not answer ({one.why}), although the leader has just heard from it: if its"
+        " address has changed, run `tidefs cluster readdress` on its machine"
+    )
 
 
 def _lag(view: GroupView, server: int) -> tuple[int, int]:

@@ -5,11 +5,13 @@ All information comes from GetMember. Every member answers it at once, and tells
 the others; so one address is enough to start with.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+import os
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 import trio
 
+from ...fs.discovery.members import UNIX
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
@@ -107,53 +109,97 @@ class GroupObserver:
     """Asks the members of one group for their status, and remembers their addresses."""
 
     def __init__(
-        self, client: RpcClient, known: Iterable[ServerPlace], addresses: Sequence[str]
+        self,
+        client: RpcClient,
+        known: Iterable[ServerPlace],
+        addresses: Sequence[str],
+        remembered: Sequence[str] = (),
+        *,
+        leader_only: bool = False,
     ) -> None:
-        """``known`` members are in the folder of a cluster; ``addresses`` may be of any member."""
+        """``known`` members are in the folder of a cluster; ``addresses`` may be of any member.
+
+        ``remembered`` addresses may be out of date: they are asked only if no leader is found
+        without them. ``leader_only``: a view need not have the other members, so that a silent one
+        causes no delay.
+        """
         self.client = client
+        self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
+        """Called with the configuration of each view that has one."""
         self._known = {place.server: list(place.addresses) for place in known}
-        self._addresses = list(addresses)
+        self._addresses = list(dict.fromkeys(addresses))
+        self._remembered = list(remembered)
+        self._leader_only = leader_only
 
     async def observe(self) -> GroupView:
         """Ask all members in parallel, including those that are learned from the answers."""
         found: dict[int, MemberView] = {}
-        nameless: list[MemberView] = []
-        asked: set[int] = set()
         todo = [MemberView(server, places, None, None) for server, places in self._known.items()]
         todo += [MemberView(0, [address], None, None) for address in self._addresses]
+        nameless = await self._explore(todo, found)
+        if GroupView([*found.values()]).leader is None:
+            tried = {address for one in (*found.values(), *nameless) for address in one.addresses}
+            todo = [
+                MemberView(0, [one], None, None) for one in self._remembered if one not in tried
+            ]
+            silent = await self._explore(todo, found)
+            if GroupView([*found.values()]).configuration is None:
+                nameless += silent
+        claimed = {address for one in found.values() for address in one.addresses}
+        lost = [one for one in nameless if not claimed & set(one.addresses)]
+        view = GroupView([*found.values(), *lost])
+        if self.on_configuration is not None and view.configuration is not None:
+            await self.on_configuration(view.configuration)
+        return view
+
+    async def _explore(
+        self, todo: list[MemberView], found: dict[int, MemberView]
+    ) -> list[MemberView]:
+        """Ask ``todo`` and the members that they name. Returns the addresses without an answer."""
+        nameless: list[MemberView] = []
         while todo:
             answers: list[MemberView] = []
             async with trio.open_nursery() as nursery:
                 for one in todo:
-                    nursery.start_soon(self._ask, one, answers)
-            asked |= {one.server for one in todo}
+                    nursery.start_soon(self._ask, one, answers, nursery.cancel_scope)
             for one in answers:
                 if one.server == 0:
                     nameless.append(one)
                 elif one.status is not None or one.server not in found:
                     found[one.server] = one
-            places = _places(found.values())
+            if self._leader_only and GroupView(answers).leader is not None:
+                break
             todo = [
                 MemberView(server, addresses, None, None)
-                for server, addresses in places.items()
-                if server not in asked and server not in found
+                for server, addresses in _places(found.values()).items()
+                if server not in found
             ]
-        claimed = {address for one in found.values() for address in one.addresses}
-        lost = [one for one in nameless if not claimed & set(one.addresses)]
-        return GroupView([*found.values(), *lost])
+        return nameless
 
-    async def _ask(self, one: MemberView, answers: list[MemberView]) -> None:
+    async def _ask(
+        self, one: MemberView, answers: list[MemberView], asking: trio.CancelScope
+    ) -> None:
         try:
             status = await self.client.ask(one.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS)
         except TideError as error:
             answers.append(one._replace(error=error))
             return
         if one.server not in (0, status.server):
+            if (
+                len(one.addresses) > 1
+                and one.addresses[0].startswith(UNIX)
+                and one.server not in self._known
+            ):
+                # Two machines with one host name have a socket at the same path.
+                await self._ask(one._replace(addresses=one.addresses[1:]), answers, asking)
+                return
             # Another server has this address now: the member is not there.
             other = server_name(ServerId(status.server))
             words = f"{one.addresses[0]} is now the address of server {other}"
             answers.append(one._replace(error=TideError(Code.DISCONNECTED, words)))
         answers.append(MemberView(status.server, one.addresses, status, None))
+        if self._leader_only and status.role == LEADER:
+            asking.cancel()
 
     async def wait_leader(self, patience_ms: int = LEADER_TIMEOUT_MS) -> GroupView:
         """Wait for a leader. NOT_LEADER has the reason when there is none in time."""
@@ -306,8 +352,14 @@ def full_disk(name: str, status: MemberStatus) -> list[str]:
 def _places(found: Iterable[MemberView]) -> dict[int, list[str]]:
     """The addresses of the members, as they tell each other's."""
     return {
-        place.server: list(place.addresses)
-        for one in found
+        place.server: _usable(place)
+        for one in sorted(found, key=lambda one: one.status.commit_index if one.status else 0)
         if one.status is not None
         for place in one.status.configuration.places
     }
+
+
+def _usable(place: ServerPlace) -> list[str]:
+    """The path of a socket on another machine may be that of another server on this one."""
+    remote = [address for address in place.addresses if not address.startswith(UNIX)]
+    return remote if remote and place.host != os.uname().nodename else list(place.addresses)

@@ -9,15 +9,10 @@ from pathlib import Path
 import trio
 
 from ...fs.access.keyring import Keyring, own_folder
-from ...fs.access.tokens import Token, enrol, identify, parse_token
+from ...fs.access.tokens import Token, enrol, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
 from ...fs.messages.hello import METASERVER
-from ...fs.ports import Ports
-from ...fs.ports.clock import RealClock
-from ...fs.ports.disk_real import RealDisk
-from ...fs.ports.network_real import RealNetwork
-from ...fs.ports.randomness import RealRandomness
 from ..console import say
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster import access, data_folders
@@ -63,14 +58,11 @@ def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str
     file = compose_joined(
         enrolled.cluster,
         enrolled.servers,
-        free_ports(len(enrolled.servers)),
+        free_ports(len(dict(enrolled.servers))),
         host or _own_address(addresses[0]),
         list(addresses),
     )
-    own = access.take_over(folder, enrolled.cluster)
-    for member in file.members:
-        identity = trio.run(identify, _ports(), own, addresses, member.role)
-        access.keep_identity(folder / member.name, *identity)
+    access.take_over(folder, enrolled.cluster)
     metaservers = file.of(METASERVER)
     data_folders.format_joining(folder, enrolled.cluster, metaservers)
     write(folder, file)
@@ -79,13 +71,9 @@ def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str
 
 def _enrol(addresses: Sequence[str], token: Token, folder: Path) -> Enrolled:
     try:
-        return trio.run(enrol, _ports(), addresses, token, Keyring(folder))
+        return trio.run(enrol, access.real_ports(), addresses, token, Keyring(folder))
     except TideError as error:
         raise failure_of(error) from None
-
-
-def _ports() -> Ports:
-    return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
 def _own_address(address: str) -> str:

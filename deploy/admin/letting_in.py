@@ -1,7 +1,7 @@
 """Let other machines use a cluster: the requests to its leader, and tokens."""
 
-from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from hashlib import sha256
 from typing import TypeVar
 
@@ -9,8 +9,10 @@ import msgspec
 
 from ...fs.access.keyring import Keyring, own_folder
 from ...fs.access.tokens import SECRET_BYTES, new_token
-from ...fs.messages.access import Access, AddAccess
-from ...fs.messages.raft import ChangeMembers
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import Access, AddAccess, ListAccess
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ...fs.ports.randomness import RealRandomness
 from ..console import say
 from ..exits import Exit, Failure
@@ -22,12 +24,37 @@ from .target import Target
 T = TypeVar("T")
 
 _TCP = "tcp:"
+UPGRADE_FIRST = (
+    "not all metaservers run release 0.3 yet: upgrade them first, or use `tidefs cluster replace"
+    " --address` with a metaserver that joined under another machine name"
+)
+LOST_AFTER_MS = 2_000
+"""A member that the leader has heard more recently is running."""
 
 
 def ask(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
-    """Ask the leader. Servers in a folder that do not run are started for that."""
-    with nullcontext() if target.cluster is None else started(target.cluster.folder, say):
+    """Ask the leader. Servers in a folder that do not run are started for that, unless there are
+    metaservers on other machines."""
+    cluster = target.cluster
+    running = (
+        nullcontext() if cluster is None or cluster.has_remote() else started(cluster.folder, say)
+    )
+    with running, owner_rights():
         return in_session(target, work)
+
+
+@contextmanager
+def owner_rights() -> Iterator[None]:
+    """Explain the refusal of a request that only an owner of the cluster may send."""
+    try:
+        yield
+    except TideError as error:
+        if error.code is Code.WRONG_ROLE and "Access" in error.detail:
+            error.detail = (
+                "this machine may not send requests about the access of machines and their servers:"
+                " use a machine that has a metaserver"
+            )
+        raise
 
 
 def authority_of(target: Target) -> str:
@@ -65,13 +92,54 @@ def reached_at(target: Target) -> str:
 
 
 async def let_in(session: Session, target: Target, access: Access) -> str:
-    """Let a machine in; its token, in front of the SOURCE. The metaservers tell the addresses of
-    each other, which it must be able to use."""
+    """Let a machine in; its token, in front of the addresses of all members. The metaservers tell
+    the addresses of each other, which it must be able to use."""
     cluster = target.cluster
     if cluster is not None:
-        own = [cluster.place(member) for member in cluster.file.confirmed()]
+        voters = (await session.ask(GetMember())).configuration.voters
+        own = [cluster.place(one) for one in cluster.file.confirmed() if one.server in voters]
         await session.ask(ChangeMembers(own, []))
     secret = RealRandomness().bytes(SECRET_BYTES)
     token = sha256(secret).digest()
     await session.ask(AddAccess(msgspec.structs.replace(access, token=token)))
-    return f"{new_token(secret, authority_of(target).encode())}@{reached_at(target)}"
+    source = _source_of(await session.ask(GetMember()), target)
+    return f"{new_token(secret, authority_of(target).encode())}@{source}"
+
+
+async def lost_members(session: Session, name: str) -> list[int]:
+    """The members of the group that belong to the machine with this name and do not run.
+
+    Failure(BUSY) when the metaserver of an invited machine with this name is running.
+    """
+    leader = await session.ask(GetMember())
+    listed = (await session.ask(ListAccess())).accesses
+    servers = [server for one in listed if one.name == name for server in one.servers]
+    invited = {server for one in listed for role, server in one.servers if role != CHUNKSERVER}
+    lost = []
+    for place in leader.configuration.places:
+        is_listed = (METASERVER, place.server) in servers
+        is_silent = place.server in _silent(leader)
+        if is_listed and not is_silent:
+            raise Failure(
+                Exit.BUSY,
+                f"the metaserver of {name} is running and is a member of the group: choose another"
+                " name, or stop it if it is to be replaced",
+            )
+        # The machine that created the cluster was never invited: it is known by its host name.
+        if is_listed or (is_silent and place.host == name and place.server not in invited):
+            lost.append(place.server)
+    return lost
+
+
+def _silent(leader: MemberStatus) -> set[int]:
+    return {server for server, _, ms in leader.lag if not 0 <= ms < LOST_AFTER_MS}
+
+
+def _source_of(leader: MemberStatus, target: Target) -> str:
+    """The addresses of all members, those that run first; and those from the command line, which
+    may be other names of the same members."""
+    silent = _silent(leader)
+    places = sorted(leader.configuration.places, key=lambda place: place.server in silent)
+    found = [*target.addresses, *(address for place in places for address in place.addresses)]
+    usable = [one for one in found if one.startswith(_TCP) and not one.startswith("tcp:0.0.0.0:")]
+    return ",".join(address.removeprefix(_TCP) for address in dict.fromkeys(usable))

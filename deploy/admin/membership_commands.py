@@ -8,15 +8,21 @@ Each function returns sentences about what was done.
 """
 
 from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.raft import Configuration
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster import data_folders, member_slots
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
+from ..local_cluster.mount_refs import keep_running
 from ..local_cluster.processes import pids_serving, serves, stop_processes
 from .group_view import GroupView
 from .membership import (
@@ -29,6 +35,8 @@ from .membership import (
     transfer_leadership,
     wait_leader,
 )
+from .own_servers import allow
+from .server_names import short_name
 from .target import Target
 
 
@@ -46,7 +54,7 @@ def add_here(target: Target, cluster: Cluster, number: int, timeout_ms: int) -> 
                 say(f"completing an interrupted addition: {', '.join(one.name for one in new)}")
             else:
                 check_growth(now, number, f"--count {number}")
-                new = member_slots.add_members(cluster, number)
+                new = member_slots.add_members(cluster, number, partial(allow, target))
             _start(cluster, new)
         leave = current_members(now, [old for one in new for old in one.replaces])
         change_members(target, [cluster.place(one) for one in new], leave, timeout_ms)
@@ -64,7 +72,46 @@ def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> li
     if new:
         check_growth(now, len(new), f"{len(new)} more")
     change_members(target, places, [], timeout_ms)
+    _record_names(target, places, timeout_ms)
     return [_joined([target.name_of(place.server) for place in places]), _size(target)]
+
+
+def prepare(target: Target, cluster: Cluster) -> list[str]:
+    """Start a metaserver that waits to join the group. Former members in the directory are set
+    aside."""
+    with locked(cluster.folder, say, MEMBERS_LOCK_FILE):
+        now = configuration_of(wait_leader(target))
+        with locked(cluster.folder, say):
+            cluster = target.reopen()
+            if not cluster.file.address:
+                raise Failure(
+                    Exit.USAGE,
+                    f"{cluster.folder} has no address for other machines: `tidefs cluster add"
+                    f" {cluster.folder}` adds metaservers on this one",
+                )
+            kept = member_slots.remove_members(cluster, now.removed, say)
+            new = _waiting(cluster, now)
+            if new is None:
+                (new,) = member_slots.add_members(cluster, 1, partial(allow, target), joining=False)
+            keep_running(cluster.folder)
+            _start(cluster, [new])
+    done = [f"the old directory of {name} is kept as {path}" for name, path in kept.items() if path]
+    return [*done, how_to_add(cluster, new)]
+
+
+def how_to_add(cluster: Cluster, member: Member) -> str:
+    """The command that makes a waiting metaserver a member."""
+    if member.replaces:
+        return (
+            "its metaserver waits to replace the lost one:"
+            f"\n  tidefs cluster replace {cluster.folder} {member.name}"
+        )
+    where = f"{cluster.file.address}:{member.port}"
+    return (
+        "its metaserver waits to become a member. Their number must be odd, so add two at once:"
+        f"\n  tidefs cluster add {cluster.folder} --address {where} --address OTHER:PORT"
+        f"\nor let it replace a member:\n  tidefs cluster replace {cluster.folder} HOST"
+    )
 
 
 def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
@@ -73,8 +120,7 @@ def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
     Those in the folder of the cluster are stopped, and their folders are kept under another name.
     """
     if target.cluster is None:
-        names = [target.name_of(one) for one in _leave(target, words, timeout_ms)]
-        done = [f"{name} is no longer a member: stop its process" for name in names]
+        done = [_has_left(target, one) for one in _leave(target, words, timeout_ms)]
         return [*done, _size(target)]
     folder = target.cluster.folder
     with locked(folder, say, MEMBERS_LOCK_FILE):
@@ -86,7 +132,7 @@ def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
         f"{name} is no longer a member" + (f"; its folder is kept as {path}" if path else "")
         for name, path in kept.items()
     ]
-    done += [f"{target.name_of(one)} is no longer a member: stop its process" for one in elsewhere]
+    done += [_has_left(target, one) for one in elsewhere]
     return [*done, _size(target)]
 
 
@@ -98,12 +144,19 @@ def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -
         now = configuration_of(view)
         with locked(cluster.folder, say):
             cluster = target.reopen()
-            new = _member_called(target, cluster, word, now.voters)
-            if new.replaces and not data_folders.is_lost(cluster.member_folder(new)):
-                say(f"completing an interrupted replacement: {new.name}")
+            old = target.find(word, [*now.voters, *now.learners])
+            new = _successor(cluster, old, word, now)
+            if new.server != old:
+                check_removal(target, view, [old], replaced=True)
+                new = member_slots.let_replace(cluster, new, old)
+                done = [f"{new.name} replaces {target.name_of(old)}"]
+            elif new.replaces and not data_folders.is_lost(cluster.member_folder(new)):
+                # `tidefs join` also creates a metaserver that is to replace another one.
+                begun = "the" if cluster.file.elsewhere else "an interrupted"
+                say(f"completing {begun} replacement: {new.name}")
             else:
                 check_removal(target, view, [new.server], replaced=True)
-                new, done = _make_instead(cluster, new, view)
+                new, done = _make_instead(target, cluster, new, view)
             _start(cluster, [new])
         change_members(target, [cluster.place(new)], current_members(now, new.replaces), timeout_ms)
         with locked(cluster.folder, say):
@@ -115,12 +168,13 @@ def replace_running(target: Target, word: str, address: str, timeout_ms: int) ->
     """Replace a lost member by a metaserver that runs elsewhere."""
     view = wait_leader(target)
     now = configuration_of(view)
-    old = target.find(word, [*now.voters, *now.learners, *now.removed])
+    old = _find(target, word, now)
     (place,) = places_of(target, view, [address])
     if there := current_members(now, [old]):
         check_removal(target, view, there, replaced=True)
-    change_members(target, [place], there, timeout_ms)
     name = target.name_of(old)
+    change_members(target, [place], there, timeout_ms)
+    _record_names(target, [place], timeout_ms)
     return [f"server {_id(place.server)} has replaced {name}", _size(target)]
 
 
@@ -157,7 +211,7 @@ def _leave(target: Target, words: Sequence[str], timeout_ms: int) -> list[int]:
     """Remove members; returns their ids, including those that had left before."""
     view = wait_leader(target)
     now = configuration_of(view)
-    leaving = [target.find(word, [*now.voters, *now.learners, *now.removed]) for word in words]
+    leaving = [_find(target, word, now) for word in words]
     for one in leaving:
         if leaving.count(one) > 1:
             raise Failure(Exit.USAGE, f"{target.name_of(one)} is named twice")
@@ -169,24 +223,76 @@ def _leave(target: Target, words: Sequence[str], timeout_ms: int) -> list[int]:
     return leaving
 
 
-def _member_called(target: Target, cluster: Cluster, word: str, voters: list[int]) -> Member:
-    server = target.find(word, voters)
+def _find(target: Target, word: str, now: Configuration) -> int:
+    """A member, or else a former one."""
+    members = [*now.voters, *now.learners]
+    is_member = bool(target.servers(METASERVER).matching(word, members))
+    return target.find(word, members if is_member else [*members, *now.removed])
+
+
+def _has_left(target: Target, server: int) -> str:
+    place = target.servers(METASERVER).places.get(server)
+    left = f"{target.name_of(server)} is no longer a member: stop its process"
+    if place is None or not short_name(place):
+        return left
+    return f"{left} with `tidefs cluster remove DIR {short_name(place)}` on {place.host}"
+
+
+def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Member:
+    """``old`` itself if it is in the directory; otherwise a metaserver there that waits to join."""
     for member in cluster.file.of(METASERVER):
-        if member.server == server:
+        if old == member.server or old in member.replaces:
             return member
-    raise Failure(
-        Exit.USAGE,
-        f"{word} is not in {cluster.folder}: start a new metaserver in a folder that was formatted"
-        " with --join, and give its --address",
-    )
+    waiting = _waiting(cluster, now)
+    if waiting is None:
+        raise Failure(
+            Exit.USAGE,
+            f"{word} is not in {cluster.folder}: run this command on its machine, or on one whose"
+            " metaserver waits after `tidefs join` or `tidefs cluster prepare`. Or start a new"
+            " metaserver in a folder that was formatted with --join, and give its --address",
+        )
+    return waiting
 
 
-def _make_instead(cluster: Cluster, old: Member, view: GroupView) -> tuple[Member, list[str]]:
+def _waiting(cluster: Cluster, now: Configuration) -> Member | None:
+    """A metaserver in the directory that has never had a vote."""
+    for member in cluster.file.of(METASERVER):
+        is_new = member.server not in (*now.voters, *now.removed)
+        if is_new and not data_folders.is_lost(cluster.member_folder(member)):
+            return member
+    return None
+
+
+def _record_names(target: Target, places: Sequence[ServerPlace], timeout_ms: int) -> None:
+    """Add the Unix sockets of new members, which contain their names, to their recorded addresses.
+
+    A metaserver reports its own addresses only once it is a member.
+    """
+    view = wait_leader(target)
+    named = []
+    for place in places:
+        member = view.find(place.server)
+        told = member.status.configuration.places if member and member.status else []
+        for own in told:
+            if own.server == place.server and short_name(own) and not short_name(place):
+                named.append(replace(place, addresses=[own.addresses[0], *place.addresses]))
+    if named:
+        change_members(target, named, [], timeout_ms)
+        wait_leader(target)  # learns the names
+
+
+def _make_instead(
+    target: Target, cluster: Cluster, old: Member, view: GroupView
+) -> tuple[Member, list[str]]:
     """A new member with the name of ``old``, not started yet; and sentences about what was done."""
     replaces = current_members(configuration_of(view), [*old.replaces, old.server])
-    cluster.stop(say, kill=True, only=[old.name])
-    _end_orphan(cluster, old)
-    new, aside = member_slots.replace_member(cluster, old, replaces)
+
+    def make_way(new: Sequence[Member]) -> None:
+        allow(target, new)
+        cluster.stop(say, kill=True, only=[old.name])
+        _end_orphan(cluster, old)
+
+    new, aside = member_slots.replace_member(cluster, old, replaces, make_way)
     if not replaces:
         raise Failure(
             Exit.WRONG,

@@ -17,6 +17,7 @@ from ..exits import Exit, Failure, failure_of
 from .group_view import GroupObserver
 from .leader_client import LeaderClient
 from .rpc_client import RpcClient, Way, run_with_client
+from .target import remembered_with
 
 
 class VolumeRoot(NamedTuple):
@@ -43,7 +44,8 @@ def choose_volume(
     earlier = _earlier(options, point)
 
     async def ask(client: RpcClient) -> list[Volume]:
-        asking = _volumes(LeaderClient(GroupObserver(client, [], addresses)))
+        everywhere = [*addresses, *remembered_with(identity)]
+        asking = _volumes(LeaderClient(GroupObserver(client, [], everywhere, leader_only=True)))
         if earlier is None:
             return await asking
         with trio.move_on_after(OFFLINE_AFTER_MS / 1000):

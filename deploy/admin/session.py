@@ -41,7 +41,7 @@ def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
 
     Failure(UNREACHABLE) when the cluster in a folder does not run.
     """
-    if target.cluster is not None and not target.cluster.running():
+    if target.cluster is not None and not (target.cluster.running() or target.cluster.has_remote()):
         raise Failure(
             Exit.UNREACHABLE, f"{target.name} does not run: `tidefs up {target.name}` starts it"
         )
@@ -62,7 +62,7 @@ async def _in_session(
         client_network(RealNetwork(), target.way.identity),
     )
     who = SessionOwner(os.uname().nodename, os.getpid(), LEADER_TIMEOUT_MS)
-    meta = MetaClient(ports, target.metaserver_addresses(), who)
+    meta = MetaClient(ports, target.metaserver_addresses(), who, memory=target.memory())
     outcome: T | TideError | Failure
     async with trio.open_nursery() as nursery:
         nursery.start_soon(meta.run)

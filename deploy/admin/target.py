@@ -2,19 +2,25 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from pathlib import Path
 
+from ...fs.access.keyring import Keyring, own_folder
+from ...fs.discovery.remembered import MemberMemory, remembered_in
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.hello import METASERVER
-from ..exits import Exit, Failure
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.meta import Status
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.raft import Configuration
+from ...fs.messages.remembered import remembered_of
+from ...fs.ports.disk_real import RealDisk
 from ..local_cluster.cluster import Cluster, open_cluster
 from .group_view import GroupObserver
 from .rpc_client import RpcClient, Way
+from .server_names import ServerNames
 from .sources import parse_source
 
 HOST = re.escape(os.uname().nodename)
-ID_PREFIX_MIN = 4
-"""With fewer digits, the beginning of an id would easily match another server."""
 
 
 class Target:
@@ -25,6 +31,11 @@ class Target:
         self.cluster = None if source.folder is None else open_cluster(source.folder)
         self.addresses: list[str] = source.addresses
         self.name = text if self.cluster is None else str(self.cluster.folder)
+        self._identity = Keyring(own_folder()).directory_for(self.addresses)
+        self._places: dict[str, dict[int, ServerPlace]] = {METASERVER: {}, CHUNKSERVER: {}}
+        if self.cluster is not None:
+            self.cluster.restore_identity()
+            self._learn(METASERVER, self.cluster.remote_members())
 
     def reopen(self) -> Cluster:
         """Read the cluster file again, after its folder was locked."""
@@ -35,21 +46,53 @@ class Target:
     @property
     def way(self) -> Way:
         """How a command reaches the cluster."""
-        return Way() if self.cluster is None else way_to(self.cluster)
+        return Way(identity=self._identity) if self.cluster is None else way_to(self.cluster)
+
+    def memory(self) -> MemberMemory | None:
+        """Where the members are remembered; None: the cluster has no certificate authority."""
+        return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
 
     def metaserver_addresses(self) -> list[str]:
         """The addresses from the command line or from the folder."""
         return self.addresses if self.cluster is None else self.cluster.metaserver_addresses()
 
     def observer(self, client: RpcClient) -> GroupObserver:
-        """An observer of the group."""
+        """An observer of the group. The members that it finds are remembered."""
+        memory = self.memory()
+
+        async def learned(configuration: Configuration) -> None:
+            self._learn(METASERVER, configuration.places)
+            if memory is not None:
+                await memory.save(remembered_of(configuration))
+
         if self.cluster is None:
-            return GroupObserver(client, [], self.addresses)
-        return observer_of(self.cluster, client)
+            observer = GroupObserver(client, [], self.addresses, remembered_with(self._identity))
+        else:
+            observer = observer_of(self.cluster, client)
+        observer.on_configuration = learned
+        return observer
+
+    def learn_servers(self, status: Status) -> None:
+        """Note the hosts and addresses of all servers, which their names consist of."""
+        for one in status.servers:
+            if one.role in self._places:
+                self._learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
+
+    def _learn(self, role: str, places: Iterable[ServerPlace]) -> None:
+        self._places[role] |= {place.server: place for place in places}
+
+    def servers(self, role: str) -> ServerNames:
+        """The names of the servers with a role, as far as they were learned."""
+        local = [] if self.cluster is None else self.cluster.file.of(role)
+        names = ServerNames(role, {member.server: member.name for member in local})
+        names.learn(self._places[role].values())
+        if self.cluster is not None:
+            names.learn(map(self.cluster.place, local))
+        return names
 
     def name_of(self, server: int) -> str:
-        """The name of a member in the folder, or its id."""
-        return self.names().get(server) or server_name(ServerId(server))
+        """The name of a metaserver, or its id."""
+        return self.servers(METASERVER).name_of(server)
 
     def names(self) -> dict[int, str]:
         """The names of the metaservers in the folder by id."""
@@ -58,28 +101,15 @@ class Target:
         return {member.server: member.name for member in self.cluster.file.of(METASERVER)}
 
     def with_names(self, text: str) -> str:
-        """Replace the ids in a sentence by the names in the folder."""
-        return text if self.cluster is None else with_names(self.cluster, text)
+        """Replace the ids in a sentence by names."""
+        return self.servers(METASERVER).in_text(self.servers(CHUNKSERVER).in_text(text))
 
     def find(self, word: str, known: Sequence[int]) -> int:
-        """The id of the metaserver with this name, id, or beginning of an id.
+        """The id of the metaserver with this name, host, id, or beginning of an id.
 
         Failure(USAGE) when there is none, or more than one.
         """
-        names = self.names()
-        for server, name in names.items():
-            if name == word:
-                return server
-        found = [
-            server
-            for server in dict.fromkeys([*known, *names])
-            if len(word) >= ID_PREFIX_MIN and server_name(ServerId(server)).startswith(word.lower())
-        ]
-        if len(found) == 1:
-            return found[0]
-        there = ", ".join(self.name_of(server) for server in dict.fromkeys([*known, *names]))
-        why = "is the beginning of several ids" if found else "is not a metaserver of this group"
-        raise Failure(Exit.USAGE, f"{word} {why}; there are: {there}")
+        return self.servers(METASERVER).find(word, known, "is not a metaserver of this group")
 
 
 def with_names(cluster: Cluster, text: str) -> str:
@@ -90,6 +120,16 @@ def with_names(cluster: Cluster, text: str) -> str:
     return text
 
 
+def memory_in(directory: Path | None) -> MemberMemory | None:
+    """The file of remembered members in a directory, for this process."""
+    return None if directory is None else MemberMemory(RealDisk(str(directory)), os.getpid())
+
+
+def remembered_with(identity: Path | None) -> list[str]:
+    """The addresses of the members that are remembered in the directory of an identity."""
+    return [] if identity is None else remembered_in([identity]).addresses()
+
+
 def way_to(cluster: Cluster) -> Way:
     """How a command reaches a cluster in a folder."""
     return Way(cluster.file.cluster, cluster.identity)
@@ -98,4 +138,4 @@ def way_to(cluster: Cluster) -> Way:
 def observer_of(cluster: Cluster, client: RpcClient) -> GroupObserver:
     """An observer of the group of a cluster on this machine."""
     places = [cluster.place(member) for member in cluster.file.of(METASERVER)]
-    return GroupObserver(client, places, cluster.file.elsewhere)
+    return GroupObserver(client, places, [], cluster.remote_addresses())

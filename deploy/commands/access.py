@@ -71,6 +71,12 @@ def enable(folder: Path, address: str) -> None:
     with locked(folder, say):
         cluster = open_cluster(folder)
         wanted = address or cluster.file.address
+        if wanted != cluster.file.address and cluster.has_remote():
+            raise Failure(
+                Exit.USAGE,
+                f"other machines know {folder} at {cluster.file.address}: `tidefs cluster readdress"
+                f" {folder} {wanted}` changes that",
+            )
         if cluster.file.secured and wanted == cluster.file.address:
             click.echo(f"{folder}: only machines with access can use it already")
         else:
@@ -153,7 +159,7 @@ def add(
     if path == "":
         raise click.UsageError("--path is empty: give a directory, such as /projects/web")
     target = Target(source)
-    reached = reached_at(target)
+    reached_at(target)
     until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
     uid, groups = (ANY_USER, []) if user is None else _user(user)
 
@@ -170,8 +176,9 @@ def add(
         )
         return await let_in(session, target, access)
 
-    click.echo(f"on {name}, once:  tidefs mount {ask(target, work)} MOUNTPOINT")
-    click.echo(f"later:  tidefs mount {reached} MOUNTPOINT")
+    invitation = ask(target, work)
+    click.echo(f"on {name}, once:  tidefs mount {invitation} MOUNTPOINT")
+    click.echo(f"later:  tidefs mount {invitation.partition('@')[2]} MOUNTPOINT")
 
 
 async def _directory_at(session: Session, path: str) -> int:
@@ -257,7 +264,8 @@ def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
     if access.read_only:
         words.append("read-only")
     if access.servers:
-        words.append(f"everything, and has a {' and a '.join(role for role, _ in access.servers)}")
+        roles = dict.fromkeys(role for role, _ in access.servers)
+        words.append(f"everything, and has a {' and a '.join(roles)}")
     return ", ".join(words) or "everything"
 
 

@@ -23,7 +23,8 @@ _servers = click.argument("servers", metavar="NAME|ID...", nargs=-1, required=Tr
     help="Show and change the chunkservers, which store the bytes of files. The file system stays"
     " in use meanwhile.\n\nLabels say which of them may fail together: the copies of a chunk are"
     " put into different racks if servers have a label such as rack=a.\n\n"
-    f"SOURCE is {HELP}.\n\n`tidefs chunkserver --config FILE` runs one in the foreground, for a"
+    f"SOURCE is {HELP}. A chunkserver on another machine is named HOST:chunk-1, or just HOST."
+    "\n\n`tidefs chunkserver --config FILE` runs one in the foreground, for a"
     " service manager.",
 )
 def chunkserver() -> None:

@@ -9,7 +9,7 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
-from ..admin import membership_commands
+from ..admin import membership_commands, readdressing
 from ..admin.group_status import GroupReport, MemberReport, fetch_report
 from ..admin.rpc_client import run_with_client
 from ..admin.sources import HELP
@@ -19,7 +19,7 @@ from ..exits import Exit, Failure
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
-HEADING += ["ELECTIONS", "ADDRESS"]
+HEADING += ["ELECTIONS", "ADDRESS", "HOST"]
 
 
 def _duration(context: click.Context, parameter: click.Parameter, text: str) -> int:
@@ -46,7 +46,8 @@ _timeout = click.option(
     help="Show and change the group of metaservers. The file system stays in use meanwhile.\n\nThe"
     " metaservers replicate the names and attributes of all files. They work as long as a majority"
     " of them is up: 3 survive the loss of one, 5 of two. An even number is refused, because it"
-    f" survives no more failures than one less.\n\nSOURCE is {HELP}.",
+    f" survives no more failures than one less.\n\nSOURCE is {HELP}. A metaserver on another"
+    " machine is named HOST:meta-1, or just HOST.",
 )
 def cluster() -> None:
     """The subcommands are below."""
@@ -153,7 +154,8 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
 def replace(source: str, member: str, address: str | None, timeout_ms: int) -> None:
     """Replace a metaserver whose disk or machine is lost by a new one.
 
-    What is left of its data folder is kept under another name.
+    Run it on the machine of the new metaserver. What is left of a data folder there is kept under
+    another name.
     """
     target = Target(source)
     if address is not None:
@@ -162,6 +164,37 @@ def replace(source: str, member: str, address: str | None, timeout_ms: int) -> N
         raise Failure(Exit.USAGE, "give the --address of the new metaserver")
     else:
         _tell(membership_commands.replace_here(target, target.cluster, member, timeout_ms))
+
+
+@_command("prepare", "Start a metaserver on this machine that waits to join the group")
+@click.argument("source", metavar="DIR")
+def prepare(source: str) -> None:
+    """Start a metaserver in DIR that waits to join the group, and print its address.
+
+    Use it on a machine whose metaserver was removed. A new machine gets one by `tidefs join`.
+    """
+    target = Target(source)
+    if target.cluster is None:
+        raise Failure(Exit.USAGE, "give the cluster directory of this machine")
+    _tell(membership_commands.prepare(target, target.cluster))
+
+
+@_command("readdress", "Change the address of this machine, or of all machines")
+@click.argument("source", metavar="DIR")
+@click.argument("changes", metavar="NEW|OLD=NEW...", nargs=-1, required=True)
+@_timeout
+@click.pass_context
+def readdress(
+    context: click.Context, source: str, changes: tuple[str, ...], timeout_ms: int
+) -> None:
+    """Restart the servers in DIR on the address NEW, and tell the other machines.
+
+    If several machines have new addresses, give OLD=NEW for each of them, and run the same command
+    on every machine. Exit code 8: this machine is done, but no metaserver leads yet.
+    """
+    sentences, is_recorded = readdressing.readdress(Target(source), changes, timeout_ms)
+    _tell(sentences)
+    context.exit(Exit.OK if is_recorded else Exit.PARTLY)
 
 
 @_command("transfer", "Make another metaserver the leader")
@@ -200,6 +233,7 @@ def _row(member: MemberReport) -> list[str]:
         _snapshot(member),
         "-" if down else str(member.elections),
         " ".join(member.addresses),
+        member.host or "-",
     ]
 
 

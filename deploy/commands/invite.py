@@ -4,10 +4,13 @@ from pathlib import Path
 
 import click
 
+from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.joining import join_servers, split_token
-from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.letting_in import UPGRADE_FIRST, ask, let_in, lost_members, reached_at
+from ..admin.membership_commands import how_to_add
+from ..admin.session import Session
 from ..admin.sources import parse_source
 from ..admin.target import Target
 from ..console import count, say
@@ -30,6 +33,8 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     It prints the command to be typed there. The machine is trusted: it can use all files, until
     `tidefs access remove`. With a metaserver it gets the key of the cluster's authority, which
     cannot be taken back.
+
+    For a machine that has lost its disks, use its NAME again.
     """
     roles = [METASERVER] * has_metaserver + [CHUNKSERVER] * has_chunkserver
     if not roles:
@@ -39,9 +44,18 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     servers = [(role, new_server_id()) for role in roles]
     number = new_server_id()
     name = name or f"server-{number:016x}"
-    access = Access(number, name, servers=servers)
-    invitation = ask(target, lambda session: let_in(session, target, access))
-    click.echo(f"on {name}, once:  tidefs join {invitation} DIR")
+
+    async def work(session: Session) -> str:
+        lost = await lost_members(session, name) if has_metaserver else []
+        replaced = [(METASERVER, server) for server in lost]
+        try:
+            return await let_in(session, target, Access(number, name, servers=replaced + servers))
+        except TideError as error:
+            if lost and error.code is Code.IN_USE:
+                raise Failure(Exit.WRONG, UPGRADE_FIRST) from None
+            raise
+
+    click.echo(f"on {name}, once:  tidefs join {ask(target, work)} DIR")
 
 
 @click.command()
@@ -76,9 +90,5 @@ def join(source_text: str, folder: Path, address: str) -> None:
     servers = cluster.file.members
     click.echo(f"{folder}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
     for member in cluster.file.of(METASERVER):
-        where = f"{cluster.file.address}:{member.port}"
-        click.echo(
-            "its metaserver waits to become a member. Their number must be odd, so add two at once:"
-            f"\n  tidefs cluster add {folder} --address {where} --address OTHER:PORT"
-        )
+        click.echo(how_to_add(cluster, member))
     click.echo(f"mount it:  tidefs mount {folder} MOUNTPOINT")

@@ -34,6 +34,7 @@ from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.sources import HELP, Source, parse_source
+from ..admin.target import Target
 from ..admin.unsent_work import caches, notices
 from ..console import say
 from ..exits import Exit, Failure, failure_of
@@ -113,8 +114,9 @@ def mount(
         options = options._replace(mode=chosen.mode)
         if foreground:
             readdress = None if source.folder is None else _readdressed(source.folder)
+            memory = Target(name).memory()
             request = MountRequest(
-                addresses, point, name, options, readdress, chosen.root, identity
+                addresses, point, name, options, readdress, chosen.root, identity, memory
             )
             _serve(request, options, ready_descriptor)
         else:
@@ -219,7 +221,8 @@ def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Pa
     """The addresses of the metaservers, the name of the mount, and the folder of the identity for
     their ports. Keeps a cluster in use."""
     if source.folder is None:
-        yield source.addresses, ",".join(source.addresses), None
+        identity = Keyring(own_folder()).directory_for(source.addresses)
+        yield source.addresses, ",".join(source.addresses), identity
         return
     with use_cluster(source.folder, Path(point), say) as cluster:
         yield cluster.metaserver_addresses(), str(cluster.folder), cluster.identity

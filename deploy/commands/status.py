@@ -21,6 +21,7 @@ from ..admin.cluster_report import (
 from ..admin.connection_words import in_words
 from ..admin.group_view import GroupView, leader_status
 from ..admin.letting_in import authority_of
+from ..admin.overview import name_servers
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
@@ -84,12 +85,14 @@ def look(target: Target) -> tuple[Report, Exit]:
     else:
         report, exit_code = report_of(target.name, status, ""), Exit.OK
         add_full_disks(report, view)
+        target.learn_servers(status)
     if target.cluster is not None:
         add_local(
             report, target.cluster, target.cluster.running(), live_refs(target.cluster.folder)
         )
     else:
         add_mounts(report, target.addresses)
+    name_servers(report, target)
     if exit_code is Exit.OK and not report.healthy:
         exit_code = Exit.WRONG
     return report, exit_code
@@ -136,7 +139,7 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
     lines += [_mount_line(mount) for mount in report.mounts]
     lines += [f"cache    {notice}" for notice in notices]
     if report.servers:
-        heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS"]
+        heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
     return lines
 
@@ -157,4 +160,5 @@ def _row(server: ServerReport) -> list[str]:
         format_size(server.free_bytes) if server.total_bytes else "-",
         str(server.chunks),
         " ".join(server.addresses),
+        server.host or "-",
     ]

@@ -7,6 +7,7 @@ import click
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..admin.overview import several_machines
 from ..admin.rpc_client import run_with_client
 from ..admin.target import observer_of, way_to
 from ..console import count, say
@@ -75,6 +76,12 @@ def up(
             _check_same(cluster, *wanted)
         if address and made:
             cluster = Cluster(folder, close(folder, cluster.file, address))
+        elif address and cluster.file.address not in ("", address):
+            raise Failure(
+                Exit.USAGE,
+                f"the servers in {folder} have the address {cluster.file.address}: `tidefs cluster"
+                f" readdress {folder} {address}` changes that",
+            )
         elif address and address != cluster.file.address:
             raise Failure(
                 Exit.USAGE,
@@ -129,7 +136,7 @@ def _tell(cluster: Cluster, started: Started) -> None:
         f"{count(len(metaservers), 'metaserver')}, {count(len(chunkservers), 'chunkserver')},"
         f" {count(cluster.file.replicas, 'copy', 'copies')} of all data"
     )
-    click.echo(f"{cluster.folder}: {what}")
+    click.echo(f"{cluster.folder}: {several_machines(cluster) or what}")
     names = started.names
     click.echo(f"started {', '.join(names)}" if names else "everything was running already")
     leader = _leader(cluster)

@@ -11,12 +11,18 @@ from msgspec.structs import replace
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from ...fs.access.keyring import IDENTITY, credentials_in
+from ...fs.access.tokens import identify as request_identity
+from ...fs.errors import TideError
 from ...fs.messages.access import OWNER
 from ...fs.messages.hello import CLIENT
+from ...fs.ports import Ports
+from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network import Speaker
+from ...fs.ports.network_real import RealNetwork
+from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
-from ...fs.tls.certificates import Authority, issue, new_authority, new_key, public_half
+from ...fs.tls.certificates import Authority, holder_of, issue, new_authority, new_key, public_half
 from ...fs.tls.network import Credentials
 from ..exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
@@ -37,19 +43,23 @@ def make_authority(folder: Path, cluster: str) -> None:
         write_secrets(folder / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)])
 
 
-def check_own_address(host: str) -> None:
-    """Failure(USAGE): servers on this machine could not listen there, or not be found by it."""
+def is_own_address(host: str) -> bool:
+    """Whether servers on this machine can listen at an address, and be found by it."""
     try:
         family, kind, _, _, place = socket.getaddrinfo(host.strip("[]"), 0)[0]
         with socket.socket(family, kind) as probe:
             probe.bind(place)
-        is_usable = not ip_address(place[0]).is_unspecified
+        return not ip_address(place[0]).is_unspecified
     except (OSError, UnicodeError):
-        is_usable = False
-    if not is_usable:
+        return False
+
+
+def check_own_address(host: str, what: str = "--address") -> None:
+    """Failure(USAGE) unless the address is one of this machine."""
+    if not is_own_address(host):
         raise Failure(
             Exit.USAGE,
-            f"--address {host}: give a name or address of this machine, without a port, by which"
+            f"{what} {host}: give a name or address of this machine, without a port, by which"
             " the others reach it; `ip address` lists them",
         )
 
@@ -80,6 +90,42 @@ def identify_owner(folder: Path, cluster: str, sockets: Path) -> None:
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     keep_identity(sockets, *own)
     write_secrets(sockets / IDENTITY, [(AUTHORITY, authority(folder).encode())])
+
+
+def fetch_identity(folder: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
+    """Ask the metaservers for the identity of a server that has none, on a machine without the
+    authority's key. Failure: none of them gave one."""
+    own = folder / member.name / IDENTITY
+    if _files(folder).text(AUTHORITY_KEY) or all(
+        (own / one).exists() for one in (KEY, CERTIFICATE)
+    ):
+        return
+    try:
+        machine = credentials_in(folder / ACCESS / cluster)
+        made = trio.run(
+            request_identity, real_ports(), machine, addresses, member.role, member.server
+        )
+    except TideError as error:
+        raise Failure(
+            Exit.UNREACHABLE,
+            f"{member.name} has no certificate, and the metaservers gave it none ({error}): start a"
+            f" majority of them, then repeat `tidefs up {folder}`",
+        ) from None
+    keep_identity(folder / member.name, *made)
+
+
+def machine_number(folder: Path, cluster: str) -> int | None:
+    """The number of the access of an invited machine; None: it needs none for its servers."""
+    certificate = folder / ACCESS / cluster / CERTIFICATE
+    if _files(folder).text(AUTHORITY_KEY) or not certificate.exists():
+        return None
+    holder = holder_of(certificate.read_bytes())
+    return None if holder is None else holder.number
+
+
+def real_ports() -> Ports:
+    """The ports of a command that asks for an identity."""
+    return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
 def keep_identity(folder: Path, certificate: bytes, key: bytes) -> None:

@@ -11,6 +11,7 @@ from ..exits import Exit, Failure
 from . import data_folders
 from .cluster import Cluster, free_ports
 from .cluster_file import CHUNKSERVERS_MAX, Member, new_server_id, write
+from .member_slots import Allow
 
 
 def check_number(cluster: Cluster, number: int) -> None:
@@ -24,17 +25,21 @@ def check_number(cluster: Cluster, number: int) -> None:
         )
 
 
-def add_chunkservers(cluster: Cluster, number: int, labels: Sequence[str]) -> list[Member]:
+def add_chunkservers(
+    cluster: Cluster, number: int, labels: Sequence[str], allow: Allow = lambda new: None
+) -> list[Member]:
     """Name ``number`` new chunkservers in ``cluster.toml``. Their folders are made at their first
     start."""
     file = cluster.file
     taken = {member.name for member in file.members}
     free = (name for place in count(1) if (name := f"chunk-{place}") not in taken)
-    ports = free_ports(number) if any(one.port for one in file.members) else [0] * number
+    tcp = bool(file.address) or any(one.port for one in file.members)
+    ports = free_ports(number) if tcp else [0] * number
     new = [
         Member(CHUNKSERVER, next(free), new_server_id(), port, labels=list(labels))
         for port in ports
     ]
+    allow(new)
     for member in new:
         data_folders.set_aside(cluster.folder, member.name)  # left by an interrupted removal
     cluster.file = file.with_members([*file.members, *new])

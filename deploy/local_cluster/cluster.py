@@ -5,7 +5,7 @@ import os
 import shutil
 import socket
 import stat
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -14,8 +14,10 @@ import msgspec
 
 from ...client.mount.status_file import runtime_folder
 from ...fs.access.keyring import IDENTITY
-from ...fs.messages.hello import METASERVER
+from ...fs.discovery.remembered import remembered_in
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.places import ServerPlace
+from ...fs.messages.remembered import Remembered
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
 from . import access, data_folders
@@ -74,7 +76,53 @@ class Cluster:
         """The addresses of all metaservers that are known here, those on this machine first."""
         members = self.file.of(METASERVER)
         here = [address for member in members for address in self.addresses(member)]
-        return here + self.file.elsewhere
+        return here + self.remote_addresses()
+
+    @property
+    def memory_directory(self) -> Path | None:
+        """The directory with the remembered members. None: without TLS, a client could not tell a
+        member from a server of another cluster at a remembered address."""
+        return self.folder / access.ACCESS if self.file.secured else None
+
+    def remembered(self) -> Remembered:
+        """The members that the servers, mounts and commands of this machine have learned."""
+        if self.memory_directory is None:
+            return Remembered()
+        data = [self.member_folder(one) / data_folders.DATA for one in self.file.of(CHUNKSERVER)]
+        return remembered_in([*data, self.memory_directory])
+
+    def remote_members(self) -> list[ServerPlace]:
+        """The remembered metaservers that are not in this directory."""
+        local = {one for member in self.file.members for one in (member.server, *member.replaces)}
+        return [place for place in self.remembered().places if place.server not in local]
+
+    def remote_addresses(self) -> list[str]:
+        """The addresses at which metaservers of other machines may be."""
+        remembered = self.remembered()
+        learned = [one for place in self.remote_members() for one in remembered.addresses_of(place)]
+        return list(dict.fromkeys([*learned, *self.file.elsewhere]))
+
+    def has_remote(self) -> bool:
+        """Whether the group has members on other machines, as far as this one knows."""
+        if self.remote_members():
+            return True
+        return bool(self.file.elsewhere) and not self.remembered().places
+
+    def restore_identity(self) -> None:
+        """Let commands reach other machines although no server was started since the identity
+        beside the sockets was deleted, for example with the runtime directory."""
+        if self.file.secured and not self.identity.exists() and self.has_remote():
+            self._make_socket_folder()
+            with os_failures(self.folder):
+                access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
+
+    def save(self, members: Sequence[Member]) -> None:
+        """Write ``cluster.toml`` with other members."""
+        file = self.file.with_members(members)
+        if not file.of(METASERVER):
+            file = msgspec.structs.replace(file, elsewhere=self.remote_addresses())
+        write(self.folder, file)
+        self.file = file
 
     def place(self, member: Member) -> ServerPlace:
         """The id, host and addresses of a member, as other servers need them."""
@@ -113,6 +161,8 @@ class Cluster:
             for member in self.file.members
             if member.name not in running and (only is None or member.name in only)
         ]
+        if missing:
+            self._check_address()
         failures = self._cannot_start(missing)
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
@@ -140,9 +190,36 @@ class Cluster:
         for member in missing:
             if member.role == METASERVER and data_folders.is_lost(self.member_folder(member)):
                 found[member.name] = Failure(Exit.FOREIGN, self.loss_message(member))
-            elif failure := self._port_in_use(member):
+            elif (failure := self._port_in_use(member)) or (
+                failure := self._lacks_identity(member)
+            ):
                 found[member.name] = failure
         return found
+
+    def _lacks_identity(self, member: Member) -> Failure | None:
+        """Fetch the identity of a member if it has none; a Failure when that is not possible."""
+        if self.file.secured and (addresses := self._network_addresses()):
+            try:
+                with os_failures(self.folder):
+                    access.fetch_identity(self.folder, self.file.cluster, member, addresses)
+            except Failure as failure:
+                return failure
+        return None
+
+    def _network_addresses(self) -> list[str]:
+        """Those of other machines first: a metaserver on this one may still wait to join."""
+        found = dict.fromkeys([*self.remote_addresses(), *self.metaserver_addresses()])
+        return [one for one in found if one.startswith("tcp:")]
+
+    def _check_address(self) -> None:
+        """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
+        if self.file.address and not access.is_own_address(self.file.address):
+            raise Failure(
+                Exit.CONFIG,
+                f"this machine does not have the address {self.file.address}, on which the servers"
+                f" in {self.folder} listen. If its network is up and the address has changed:"
+                f" `tidefs cluster readdress {self.folder} NEW_ADDRESS`",
+            )
 
     def loss_message(self, member: Member) -> str:
         """What to do about a metaserver whose data folder is lost."""
@@ -150,7 +227,7 @@ class Cluster:
             f"{member.name} cannot be started: {self.member_folder(member)}/data is not the data"
             " folder of a metaserver. If its disk was lost, it must not return with its old id:"
         )
-        if len(self.file.of(METASERVER)) > 1:
+        if len(self.file.of(METASERVER)) > 1 or self.has_remote():
             return f"{lost} `tidefs cluster replace {self.folder} {member.name}`"
         return f"{lost} restore the folder from a backup; no other metaserver has the metadata"
 
@@ -168,6 +245,7 @@ class Cluster:
         """Raise the first of the failures, unless the cluster works without these members."""
         confirmed = self.file.confirmed()
         majority = sum(member.name in up for member in confirmed) > len(confirmed) // 2
+        majority = majority or (bool(failures) and self.has_remote())  # the others may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
         for name, failure in failures.items():
             if name not in metaservers or not majority:
@@ -209,7 +287,7 @@ class Cluster:
     def _make_socket_folder(self) -> None:
         """Make ``run``. If its path is too long for a socket, it is a link to a shorter one."""
         run = self.folder / "run"
-        longest = max(len(member.name) for member in self.file.members) + len(".sock")
+        longest = max((len(member.name) for member in self.file.members), default=0) + len(".sock")
         with os_failures(self.folder):
             if run.is_symlink() and not Path(os.readlink(run)).parent.is_dir():
                 run.unlink()  # the runtime folder was removed when its user logged out

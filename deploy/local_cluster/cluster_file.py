@@ -55,7 +55,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     version: int
     cluster: str
     replicas: int
-    members: list[Member]
+    members: list[Member] = []
     log_level: str = "info"
     metaserver: dict[str, str | int] = {}
     """Additional configuration of each metaserver, such as ``election_timeout``."""
@@ -169,12 +169,13 @@ def compose_joined(
     address: str,
     elsewhere: list[str],
 ) -> ClusterFile:
-    """The file for servers of another machine's cluster: one of each role."""
+    """The file for servers of another machine's cluster: the last one of each role. Earlier
+    metaservers in ``servers`` are lost members, which the new one is to replace."""
     names = {METASERVER: "meta-1", CHUNKSERVER: "chunk-1"}
-    members = [
-        Member(role=role, name=names[role], server=server, port=port)
-        for (role, server), port in zip(servers, ports, strict=True)
-    ]
+    members = []
+    for (role, server), port in zip(dict(servers).items(), ports, strict=True):
+        lost = [one for its, one in servers if its == role == METASERVER and one != server]
+        members.append(Member(role, names[role], server, port, bool(lost), lost))
     return ClusterFile(
         version=FORMAT_VERSION,
         cluster=cluster,
@@ -255,7 +256,8 @@ def _check(cluster: ClusterFile) -> None:
         return
     if not cluster.of(METASERVER):
         raise ValueError("there is no metaserver among the members")
-    if not 1 <= cluster.replicas <= roles.count(CHUNKSERVER):
+    # With an address, chunkservers may be on other machines.
+    if not 1 <= cluster.replicas <= (REPLICAS_MAX if cluster.address else roles.count(CHUNKSERVER)):
         raise ValueError(f"{cluster.replicas} copies need as many chunkservers")
 
 

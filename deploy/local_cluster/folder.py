@@ -7,6 +7,7 @@
     DIR/lock.members        locked (flock) while a command changes the group of metaservers
     DIR/meta-1/             a member: config.toml, data/, log, pid, ready
     DIR/chunk-1/ ...
+    DIR/access/             certificates, see access.py, and the remembered members
     DIR/run/                the sockets of the servers, or a link to their folder
     DIR/mounts/             who uses the cluster, see mount_refs.py
     DIR/keep                exists while the cluster runs because of `tidefs up`, see mount_refs.py

@@ -4,7 +4,7 @@
 it shows every change that was interrupted. The folder must be locked.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import count
 from pathlib import Path
 
@@ -13,18 +13,27 @@ import msgspec
 from ...fs.messages.hello import METASERVER
 from . import data_folders
 from .cluster import Cluster, free_ports
-from .cluster_file import Member, new_server_id, write
+from .cluster_file import Member, new_server_id
 from .folder import Say
 
+Allow = Callable[[Sequence[Member]], object]
+"""Called with new servers before anything is changed. An exception refuses them."""
 
-def add_members(cluster: Cluster, number: int) -> list[Member]:
-    """Create ``number`` new metaservers, with folders that are formatted to join the group."""
+
+def add_members(
+    cluster: Cluster, number: int, allow: Allow = lambda new: None, *, joining: bool = True
+) -> list[Member]:
+    """Create ``number`` new metaservers, with folders that are formatted to join the group.
+
+    ``joining``: a command on this directory adds them; otherwise any machine may do that.
+    """
     file = cluster.file
     taken = {member.name for member in file.members}
     free = (f"meta-{number}" for number in count(1) if f"meta-{number}" not in taken)
-    tcp = any(member.port for member in file.of(METASERVER))
+    tcp = bool(file.address) or any(member.port for member in file.of(METASERVER))
     ports = free_ports(number) if tcp else [0] * number
-    new = [Member(METASERVER, next(free), new_server_id(), port, joining=True) for port in ports]
+    new = [Member(METASERVER, next(free), new_server_id(), port, joining) for port in ports]
+    allow(new)
     data_folders.remove_unused(cluster.folder, file.members)
     data_folders.format_new(cluster.folder, file.cluster, [member.server for member in new], [])
     for member in new:
@@ -34,7 +43,7 @@ def add_members(cluster: Cluster, number: int) -> list[Member]:
 
 
 def replace_member(
-    cluster: Cluster, old: Member, replaces: Sequence[int]
+    cluster: Cluster, old: Member, replaces: Sequence[int], allow: Allow = lambda new: None
 ) -> tuple[Member, Path | None]:
     """Create a new metaserver with the name of one that does not run; also returns the old folder's
     new path.
@@ -44,11 +53,19 @@ def replace_member(
     new = msgspec.structs.replace(
         old, server=new_server_id(), joining=True, replaces=list(replaces)
     )
+    allow([new])
     aside = data_folders.set_aside(cluster.folder, old.name)
     data_folders.remove_unused(cluster.folder, cluster.file.members)
     data_folders.format_new(cluster.folder, cluster.file.cluster, [new.server], [])
     _rewrite(cluster, [new if one is old else one for one in cluster.file.members])
     return new, aside
+
+
+def let_replace(cluster: Cluster, waiting: Member, old: int) -> Member:
+    """Note that a metaserver which waits to join will replace the member ``old``."""
+    new = msgspec.structs.replace(waiting, joining=True, replaces=[old])
+    _rewrite(cluster, [new if one.server == new.server else one for one in cluster.file.members])
+    return new
 
 
 def confirm_members(cluster: Cluster, servers: Collection[int]) -> None:
@@ -74,6 +91,5 @@ def remove_members(cluster: Cluster, servers: Collection[int], say: Say) -> dict
 
 
 def _rewrite(cluster: Cluster, members: Sequence[Member]) -> None:
-    cluster.file = cluster.file.with_members(members)
-    write(cluster.folder, cluster.file)
+    cluster.save(members)
     data_folders.move_into_place(cluster.folder, cluster.file.of(METASERVER))

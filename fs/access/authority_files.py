@@ -20,6 +20,11 @@ class AuthorityFiles:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
 
+    @property
+    def disk(self) -> Disk:
+        """The directory."""
+        return self._disk
+
     def text(self, path: str) -> str:
         """The content of a file; empty when there is none."""
         if not self._disk.exists(path):

@@ -6,6 +6,7 @@
     CLUSTER/certificate.pem   who this machine is there
     CLUSTER/key.pem           proves it
     CLUSTER/addresses         where the cluster was reached, one address a line
+    CLUSTER/members           the metaservers that this machine has learned
     CLUSTER/limits            what this machine may do there; missing: everything
 """
 
@@ -13,12 +14,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from ..errors import Code, TideError
 from ..messages.access import Enrolled
+from ..messages.remembered import FILE, decode
 from ..ports.network import Listener, Network, Stream
 from ..tls.network import NEW_IDENTITY, Credentials, TlsNetwork
 
@@ -50,19 +53,30 @@ class Keyring:
         folder = self._folder_for(address)
         return None if folder is None else credentials_in(folder)
 
+    def directory_for(self, addresses: Iterable[str]) -> Path | None:
+        """The directory of the identity for the cluster at one of these addresses."""
+        return next(filter(None, map(self._folder_for, addresses)), None)
+
     def limits(self, addresses: Iterable[str]) -> Limits:
         """What this machine may do in the cluster at one of these addresses."""
-        folder = next(filter(None, map(self._folder_for, addresses)), None)
+        folder = self.directory_for(addresses)
         if folder is None or not (folder / LIMITS).exists():
             return Limits()
         return msgspec.json.decode((folder / LIMITS).read_bytes(), type=Limits)
 
     def _folder_for(self, address: str) -> Path | None:
-        """The newest one: another cluster may have had the address before."""
-        lists = self._folder.glob("*/addresses")
-        for listed in sorted(lists, key=lambda one: one.stat().st_mtime_ns, reverse=True):
+        """The newest one: another cluster may have had the address before. An address that came
+        with a token takes precedence over a learned one."""
+        found = self._folder.glob("*/addresses")
+        lists = sorted(found, key=lambda one: one.stat().st_mtime_ns, reverse=True)
+        for listed in lists:
             if address in listed.read_text().splitlines():
                 return listed.parent
+        for listed in lists:
+            with suppress(OSError):  # nothing was learned yet
+                learned = decode((listed.parent / FILE).read_bytes())
+                if listed.stat().st_size and address in learned.addresses():
+                    return listed.parent
         return None
 
     def keep(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:

@@ -75,12 +75,12 @@ async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: K
 
 
 async def identify(
-    ports: Ports, own: Credentials, addresses: Sequence[str], role: str
+    ports: Ports, own: Credentials, addresses: Sequence[str], role: str, server: int = 0
 ) -> tuple[bytes, bytes]:
     """Get an identity for a server of this machine, whose own identity allows that: the certificate
     and the key."""
     key = new_key()
-    _, found = await _ask_any(ports, own, addresses, Identify(role, public_half(key)))
+    _, found = await _ask_any(ports, own, addresses, Identify(role, public_half(key), server))
     return found.certificate, key
 
 

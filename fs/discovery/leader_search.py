@@ -22,6 +22,7 @@ from ..rpc.peer import Handler
 from .leader_watch import Leader, Watch
 from .member_links import Answer, MemberLinks
 from .members import LEADER, UNIX, Members, Readdress
+from .remembered import MemberMemory
 
 T = TypeVar("T")
 
@@ -67,6 +68,12 @@ class LeaderSearch:
     def trouble(self) -> dict[str, TideError]:
         """The last error of each address during a search."""
         return self._links.trouble
+
+    async def use(self, memory: MemberMemory) -> None:
+        """Also ask the members in ``memory``, and keep it up to date."""
+        self._members.remembered = (await memory.load()).addresses()
+        self._members.on_configuration = memory.learned
+        self._nursery.start_soon(memory.run)
 
     async def find(self, take: Callable[[Leader], Awaitable[T]]) -> T:
         """Search until a member leads and ``take`` returns without TideError; its result."""

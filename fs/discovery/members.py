@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from ..messages.places import ServerPlace
-from ..messages.raft import MemberStatus
+from ..messages.raft import Configuration, MemberStatus
 
 UNIX = "unix:"
 Readdress = Callable[[], Awaitable[Sequence[str]]]
@@ -41,6 +41,10 @@ class Members:
         """The highest term that is known to have had a leader. A member that claims to lead an
         earlier term is mistaken (Raft, section 5.2: a majority has voted in the later term)."""
         self.led_by = 0
+        self.remembered: Sequence[str] = ()
+        """Addresses from an earlier run. They are tried until a leader has named the members."""
+        self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
+        """Called with each configuration that is not older than the known one."""
         self._host = host
         self._places: dict[int, ServerPlace] = {}
         self._known_at = (-1, False)
@@ -74,6 +78,9 @@ class Members:
         if status.configuration.places and known_at >= self._known_at:
             self._known_at = known_at
             self._places = {place.server: place for place in status.configuration.places}
+            self.on_configuration(status.configuration)
+        if self.leads(status):
+            self.remembered = ()
 
     def leads(self, status: MemberStatus) -> bool:
         """Whether the member with this status leads, as far as is known."""
@@ -81,7 +88,8 @@ class Members:
 
     def contacts(self) -> list[Contact]:
         """All members and addresses that can be asked."""
-        others = [address for address in self.configured if not self._is_of_member(address)]
+        listed = dict.fromkeys([*self.configured, *self.remembered])
+        others = [address for address in listed if not self._is_of_member(address)]
         return [
             *(Contact(server, found) for server in self._places if (found := self._reach(server))),
             *(Contact(0, (address,)) for address in others),
@@ -100,7 +108,8 @@ class Members:
     def _reach(self, server: int) -> tuple[str, ...]:
         """The addresses of a member that can be reached from this machine."""
         place = self._places[server]
-        met = [address for address in self.configured if self.server_at(address) == server]
+        listed = (*self.configured, *self.remembered)
+        met = [address for address in listed if self.server_at(address) == server]
         usable = [
             address
             for address in place.addresses

@@ -109,10 +109,14 @@ class Identified(Message):
 
 @method(0x0606)
 class Identify(Request[Identified]):
-    """A machine wants an identity for its server with this role. ``public_key``: as in Enrol."""
+    """A machine wants an identity for its server with this role. ``public_key``: as in Enrol.
+
+    ``server``: one of its ``Access.servers``; 0: the last one with this role.
+    """
 
     role: str
     public_key: bytes
+    server: int = 0
 
 
 # --- from the owner of the cluster ---------------------------------------------------------------
@@ -125,7 +129,10 @@ class ListAccess(Request[Accesses]):
 
 @method(0x0604)
 class AddAccess(Change[Done]):
-    """Let a machine in. If one of this name has access, that ends, as by RemoveAccess."""
+    """Let a machine in. If one of this name has access, that ends, as by RemoveAccess.
+
+    An access that differs only in ``servers`` from the present one changes these.
+    """
 
     access: Access
 

@@ -112,6 +112,16 @@ def speaker_in(uris: list[str]) -> Speaker | None:
     return None
 
 
+def holder_of(certificate: bytes) -> Speaker | None:
+    """The holder of a certificate in PEM; None: it is not one of TideFS."""
+    try:
+        extensions = x509.load_pem_x509_certificate(certificate).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.InvalidVersion, x509.ExtensionNotFound):
+        return None
+    return speaker_in(names.get_values_for_type(x509.UniformResourceIdentifier))
+
+
 def fingerprint(certificate: bytes) -> bytes:
     """The SHA-256 of a certificate in PEM. INVALID for anything else."""
     try:

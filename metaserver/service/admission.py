@@ -100,7 +100,9 @@ class Admission:
         await self._driver.confirm()
         access = None if speaker is None else self._driver.state.access(speaker.number)
         server = {} if access is None else dict(access.servers)
-        if access is None or request.role not in server:
+        if access is not None and (request.role, request.server) in access.servers:
+            server[request.role] = request.server
+        elif access is None or request.role not in server or request.server:
             raise TideError(Code.ACCESS_DENIED, f"this machine may not have a {request.role}")
         its = Speaker(self._cluster, request.role, server[request.role], access.number)
         log.info("%s has %s %016x", access.name, its.role, its.number)

@@ -149,11 +149,12 @@ class Router:
         """Tell clients and chunkservers of each change of members once it is in force. For ever."""
         while True:
             before = self._driver.core.configuration
-            await self._wait_other_than(before)
+            await self.wait_other_than(before)
             if self._driver.core.role is Role.LEADER and self._driver.core.configuration != before:
                 self._announce_members()
 
-    async def _wait_other_than(self, configuration: Configuration) -> None:
+    async def wait_other_than(self, configuration: Configuration) -> None:
+        """Wait until another configuration is in force."""
         await self._driver.until(lambda: self._driver.core.configuration is not configuration)
 
     def _announce_members(self) -> None:

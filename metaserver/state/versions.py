@@ -47,3 +47,6 @@ WRITE_ONLY_FILES = 3
 """A limited client can lock a file that it may write but not read."""
 UNCHANGED_IN_TRASH = 3
 """The content of a file in the trash cannot be changed by its former inode number."""
+ACCESS_SERVERS_CHANGE = 3
+"""``AddAccess`` can change the servers of a machine, and can replace the access of a machine whose
+metaserver is a member, if the new access lists that metaserver."""

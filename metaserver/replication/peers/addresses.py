@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from ....fs.messages.places import ServerPlace
 from ....fs.messages.raft import Configuration
+from ....fs.messages.remembered import Remembered
 
 _UNIX = "unix:"
 
@@ -23,6 +24,8 @@ class MemberAddresses:
         self._logged: dict[int, ServerPlace] = {}
         self._removed: frozenset[int] = frozenset()
         self._learned: Configuration | None = None
+        self.remembered = Remembered()
+        """What this machine has stored. It has the new addresses after all members have moved."""
 
     def learn(self, configuration: Configuration) -> bool:
         """This configuration is in force; whether it is a new one."""
@@ -45,6 +48,11 @@ class MemberAddresses:
     def addresses(self, server: int) -> tuple[str, ...]:
         """All addresses that can be used on this machine, the best one first."""
         places = [known[server] for known in (self._configured, self._logged) if server in known]
+        places += [
+            ServerPlace(server, place.host, self.remembered.addresses_of(place))
+            for place in self.remembered.places
+            if place.server == server
+        ]
         return tuple(
             dict.fromkeys(
                 address

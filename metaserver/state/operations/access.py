@@ -1,5 +1,7 @@
 """Which machines may use the cluster: SecureCluster, AddAccess, RemoveAccess, UseToken."""
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from ....fs.codec import Buffer
@@ -11,7 +13,7 @@ from ....fs.replicated_limits import ACCESS_NAME_MAX, ACCESSES_MAX
 from ..effects import AccessChanged, Context
 from ..entries import SecureCluster, UseToken
 from ..tables.catalog import Tables
-from ..versions import ACCESS
+from ..versions import ACCESS, ACCESS_SERVERS_CHANGE
 from .registry import Perform, operation
 
 NUMBER_END = 1 << 63
@@ -41,10 +43,14 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
         raise TideError(Code.INVALID, f"access number {access.number}")
     if access.directory and tables.totals.migrated_index:
         tables.inodes.living_directory(access.directory)
-    if tables.accesses.get(access.number) is not None:
-        raise TideError(Code.EXISTS, f"access number {access.number:016x}")
     before = tables.accesses.named(access.name)
-    _check_no_member(tables, before)
+    may_change = tables.totals.version >= ACCESS_SERVERS_CHANGE
+    is_update = (
+        may_change and before is not None and replace(before, servers=access.servers) == access
+    )
+    if tables.accesses.get(access.number) is not None and not is_update:
+        raise TideError(Code.EXISTS, f"access number {access.number:016x}")
+    _check_no_member(tables, before, access.servers if may_change else ())
     if before is None and sum(1 for _ in tables.accesses.all()) >= ACCESSES_MAX:
         raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the most")
 
@@ -116,12 +122,16 @@ def check_secured(tables: Tables) -> None:
         raise TideError(Code.UNAVAILABLE, "everybody may use this cluster so far")
 
 
-def _check_no_member(tables: Tables, access: Access | None) -> None:
+def _check_no_member(
+    tables: Tables, access: Access | None, kept: Sequence[tuple[str, int]] = ()
+) -> None:
     """A member of the group has all names and small files, whatever its access says."""
     group = tables.servers.group()
     if access is None or group is None:
         return
     for role, server in access.servers:
+        if (role, server) in kept:
+            continue
         if role == METASERVER and server in [*group.voters, *group.learners]:
             raise TideError(
                 Code.IN_USE,

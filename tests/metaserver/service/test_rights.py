@@ -127,6 +127,8 @@ def request(kind, directory, file, session):
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
     if kind in (meta.ReadDirectory, tree_size.GetTreeSize):
         here["inode"] = directory
+    if kind is access.Identify:
+        here["server"] = 0
     return msgspec.structs.replace(made, **here)
 
 

@@ -13,7 +13,7 @@ from tidefs.metaserver.state.effects import AccessChanged, Context
 from tidefs.metaserver.state.entries import RaiseVersion, SecureCluster, SetMembers, UseToken
 from tidefs.metaserver.state.operations.registry import decide
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import ACCESS
+from tidefs.metaserver.state.versions import ACCESS, ACCESS_SERVERS_CHANGE
 
 TOKEN = sha256(b"secret").digest()
 LAPTOP = Access(7, "laptop", token=TOKEN)
@@ -101,6 +101,26 @@ def test_a_machine_keeps_access_while_its_metaserver_is_a_member(secured):
     assert secured.refused(AddAccess(Access(10, "office"))) is Code.IN_USE
     secured.do(SetMembers(Configuration([1], [], [], [], [77])))
     secured.do(RemoveAccess("office"))
+
+
+@pytest.mark.parametrize("version", [ACCESS, ACCESS_SERVERS_CHANGE])
+def test_the_servers_of_a_machine_change_only_while_its_member_stays_listed(new_cluster, version):
+    cluster = new_cluster(version=version)
+    cluster.do(SecureCluster(b"certificate", b"key"))
+    cluster.do(AddAccess(Access(9, "office", servers=[(METASERVER, 77)])))
+    places = [ServerPlace(77, "office", ["tcp:office:1"])]
+    cluster.do(SetMembers(Configuration([77], [], [], places, [])))
+    both = [(METASERVER, 77), (METASERVER, 78)]
+    updated, invited = Access(9, "office", servers=both), Access(10, "office", servers=both)
+    if version == ACCESS:
+        assert cluster.refused(AddAccess(updated)) is Code.EXISTS
+        assert cluster.refused(AddAccess(invited)) is Code.IN_USE
+        return
+    assert cluster.refused(AddAccess(Access(9, "office", servers=both[1:]))) is Code.IN_USE
+    assert cluster.refused(AddAccess(Access(9, "office", 5, servers=both))) is Code.EXISTS
+    for access in (updated, invited):
+        cluster.do(AddAccess(access))
+        assert cluster.state.accesses() == [access]
 
 
 def test_a_token_expires_with_its_access(secured):

@@ -1,0 +1,51 @@
+"""What ``tidefs up`` and ``tidefs status`` say about the servers of several machines."""
+
+from collections.abc import Iterable
+
+from ...fs.errors import TideError
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..console import count
+from ..local_cluster.cluster import Cluster
+from .cluster_report import Report
+from .group_view import leader_status
+from .rpc_client import run_with_client
+from .target import Target
+
+
+def several_machines(cluster: Cluster) -> str:
+    """The servers of the whole cluster and this machine's share; empty: all are on this one."""
+    if not cluster.file.address:
+        return ""
+    own = f"this machine has {_counted(member.role for member in cluster.file.members)}"
+    target = Target(str(cluster.folder))
+    status, _ = run_with_client(target.way, lambda client: leader_status(target.observer(client)))
+    if isinstance(status, TideError):
+        return f"part of a cluster on several machines; {own}" if cluster.has_remote() else ""
+    local = {member.server for member in cluster.file.members}
+    if local.issuperset(one.server for one in status.servers):
+        return ""
+    # A server that has just started may not have registered yet.
+    roles = {one.server: one.role for one in cluster.file.of(CHUNKSERVER)}
+    roles |= {one.server: one.role for one in status.servers}
+    hosts = {one.host for one in status.servers if one.host}
+    hosts |= {cluster.place(member).host for member in cluster.file.members}
+    return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}; {own}"
+
+
+def name_servers(report: Report, target: Target) -> None:
+    """Give the servers of other machines their names, and all servers their hosts."""
+    names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
+    for server in report.servers:
+        if server.role in names:
+            number = int(server.id, 16)
+            server.name = server.name or names[server.role].label(number)
+            server.host = server.host or names[server.role].host_of(number)
+    if len({server.host for server in report.servers if server.host}) > 1:
+        report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
+    report.problems = [target.with_names(problem) for problem in report.problems]
+    report.notes = [target.with_names(note) for note in report.notes]
+
+
+def _counted(roles: Iterable[str]) -> str:
+    listed = list(roles)
+    return " and ".join(count(listed.count(role), role) for role in (METASERVER, CHUNKSERVER))

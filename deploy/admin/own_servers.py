@@ -1,0 +1,50 @@
+"""The servers that an invited machine may have: the list in its access.
+
+A machine without the authority's key gets a certificate only for a server in that list.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import AddAccess, ListAccess
+from ...fs.messages.hello import METASERVER
+from ..exits import Exit, Failure
+from ..local_cluster import access
+from ..local_cluster.cluster_file import Member
+from .letting_in import UPGRADE_FIRST, owner_rights
+from .session import Session, in_session
+from .target import Target
+
+
+def allow(target: Target, new: Sequence[Member]) -> None:
+    """Add servers that are about to be created to the access of this machine."""
+    cluster = target.cluster
+    assert cluster is not None
+    number = access.machine_number(cluster.folder, cluster.file.cluster)
+    if number is None:
+        return
+    present = {one for member in cluster.file.members for one in (member.server, *member.replaces)}
+    has_new_metaserver = any(member.role == METASERVER for member in new)
+
+    async def work(session: Session) -> None:
+        listed = (await session.ask(ListAccess())).accesses
+        own = next((one for one in listed if one.number == number), None)
+        if own is None:
+            raise Failure(Exit.WRONG, "this machine has no access any more: invite it again")
+        kept = [
+            (role, server)
+            for role, server in own.servers
+            if server in present or (role == METASERVER and not has_new_metaserver)
+        ]
+        servers = [*kept, *((member.role, member.server) for member in new)]
+        try:
+            await session.ask(AddAccess(replace(own, servers=servers)))
+        except TideError as error:
+            if error.code is not Code.EXISTS:
+                raise
+            raise Failure(Exit.WRONG, UPGRADE_FIRST) from None
+
+    with owner_rights():
+        in_session(target, work)

@@ -1,0 +1,103 @@
+"""Names of servers that are unique in a cluster of several machines. Pure.
+
+A server in the directory of a command has its plain name, ``chunk-1``. Any other server is
+``HOST:chunk-1``; its name in its own directory is that of its Unix socket. A server that has no
+such name, or shares it with another one, is known by its id.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.places import ServerPlace
+from ..exits import Exit, Failure
+
+ID_PREFIX_MIN = 4
+"""With fewer digits, the beginning of an id would easily match another server."""
+
+_SOCKET = re.compile(r"unix:.*/((?:meta|chunk)-\d+)\.sock", re.DOTALL)
+
+
+def ip_host(address: str) -> str:
+    """The host part of ``tcp:host:port``; empty for another kind of address."""
+    return address[4:].rpartition(":")[0] if address.startswith("tcp:") else ""
+
+
+def short_name(place: ServerPlace) -> str:
+    """The name of a server in its own directory; empty: not known."""
+    return next((found[1] for one in place.addresses if (found := _SOCKET.fullmatch(one))), "")
+
+
+class ServerNames:
+    """The servers of one role. ``local``: the names in the directory of the command, by id."""
+
+    def __init__(self, role: str, local: Mapping[int, str]) -> None:
+        self._role = role
+        self._local = local
+        self.places: dict[int, ServerPlace] = {}
+
+    def learn(self, places: Iterable[ServerPlace]) -> None:
+        """Note where servers are."""
+        self.places |= {place.server: place for place in places}
+
+    def label(self, server: int) -> str:
+        """The unique name of a server; empty: it has none."""
+        if server in self._local:
+            return self._local[server]
+        others = {name for one in self.places if one != server for name in self._qualified(one)}
+        return next((name for name in self._qualified(server) if name not in others), "")
+
+    def name_of(self, server: int) -> str:
+        """The unique name of a server, or its id."""
+        return self.label(server) or _id(server)
+
+    def host_of(self, server: int) -> str:
+        """The host name of a server; empty: not known."""
+        return self.places[server].host if server in self.places else ""
+
+    def in_text(self, text: str) -> str:
+        """Replace the ids in a sentence of a server by names."""
+        for server in dict.fromkeys([*self._local, *self.places]):
+            if label := self.label(server):
+                words = f"{self._role} {_id(server)}"
+                if host := self.host_of(server):
+                    text = text.replace(f"{words} on {host}", label)
+                text = text.replace(words, label)
+        return text
+
+    def matching(self, word: str, known: Sequence[int]) -> list[int]:
+        """The servers with this name, on this host, or with an id that begins so."""
+        servers = list(dict.fromkeys([*known, *self._local]))
+        is_long = len(word) >= ID_PREFIX_MIN
+        return (
+            [one for one in servers if self._local.get(one) == word]
+            or [one for one in servers if word in self._qualified(one)]
+            or [one for one in servers if word in self._hosts(one)]
+            or [one for one in servers if is_long and _id(one).startswith(word.lower())]
+        )
+
+    def find(self, word: str, known: Sequence[int], unknown: str) -> int:
+        """The one server that ``word`` names. Failure(USAGE); ``unknown`` says there is none."""
+        found = self.matching(word, known)
+        if len(found) == 1:
+            return found[0]
+        if found and not _id(found[0]).startswith(word.lower()):
+            choice = ", ".join(self.name_of(one) for one in found)
+            raise Failure(Exit.USAGE, f"{word} names several {self._role}s; choose: {choice}")
+        there = ", ".join(self.name_of(one) for one in dict.fromkeys([*known, *self._local]))
+        why = "is the beginning of several ids" if found else unknown
+        raise Failure(Exit.USAGE, f"{word} {why}; there are: {there}")
+
+    def _hosts(self, server: int) -> list[str]:
+        place = self.places.get(server)
+        hosts = [] if place is None else [place.host, *map(ip_host, place.addresses)]
+        return [host for host in hosts if host]
+
+    def _qualified(self, server: int) -> list[str]:
+        place = self.places.get(server)
+        name = self._local.get(server) or (short_name(place) if place else "")
+        return [f"{host}:{name}" for host in self._hosts(server)] if name else []
+
+
+def _id(server: int) -> str:
+    return server_name(ServerId(server))

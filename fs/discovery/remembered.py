@@ -1,0 +1,111 @@
+"""The members of the group that a machine has learned, stored in the file ``members``.
+
+The file is a hint. Several processes may write it, each with its own view of the group, so a view
+is merged into the file and never replaces it. A missing or damaged file counts as empty. Whoever
+uses a remembered address must check the cluster of the server that answers there.
+"""
+
+import logging
+from collections.abc import Collection, Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgspec
+import trio
+
+from ..errors import TideError
+from ..messages.raft import Configuration
+from ..messages.remembered import FILE, Remembered, decode, remembered_of
+from ..ports.disk import Disk
+
+RETRY_S = 60
+
+log = logging.getLogger(__name__)
+
+
+def remembered_in(directories: Iterable[Path]) -> Remembered:
+    """The merged files of these directories; a later one takes precedence. It blocks."""
+    found = Remembered()
+    for directory in directories:
+        try:
+            found = found.merged(decode((directory / FILE).read_bytes()))
+        except OSError:
+            continue
+    return found
+
+
+class MemberMemory:
+    """The file in the root of ``disk``.
+
+    ``writer``: a number that no other process which writes the file has. ``configured``: the file
+    is not created as long as the group has no other network addresses than these.
+    """
+
+    def __init__(self, disk: Disk, writer: int, configured: Collection[str] = ()) -> None:
+        self._disk = disk
+        self._temporary = f"{FILE}.{writer:x}.new"
+        self._configured = frozenset(configured)
+        self._latest = Remembered()
+        self._changed = trio.Event()
+
+    async def load(self) -> Remembered:
+        """The content of the file."""
+        try:
+            if not self._disk.exists(FILE):
+                return Remembered()
+            file = self._disk.open(FILE)
+            try:
+                return decode(bytes(await file.read(0, file.size())))
+            finally:
+                file.close()
+        except TideError as error:
+            log.warning("the remembered metaservers cannot be read: %s", error)
+            return Remembered()
+
+    async def add(self, newer: Remembered) -> None:
+        """Merge a view into the file. TideError: the file cannot be written."""
+        if self._configured.issuperset(newer.addresses()) and not self._disk.exists(FILE):
+            return
+        before = await self.load()
+        after = before.merged(newer)
+        if after == before:
+            return
+        # As ``replace_file``, but with a temporary file of this writer.
+        file = self._disk.open(self._temporary, create=True)
+        try:
+            with closing(file):
+                file.truncate(0)
+                file.write(0, [msgspec.json.encode(after) + b"\n"])
+                await file.sync()
+            self._disk.rename(self._temporary, FILE)
+        except BaseException:
+            with suppress(TideError):
+                self._disk.remove(self._temporary)
+            raise
+        await self._disk.sync_folder("")
+
+    async def save(self, newer: Remembered) -> bool:
+        """Like ``add``, but an error is only logged; whether the view is stored."""
+        try:
+            await self.add(newer)
+        except TideError as error:
+            log.warning("the addresses of the metaservers cannot be remembered: %s", error)
+            return False
+        return True
+
+    def learned(self, configuration: Configuration) -> None:
+        """Let ``run`` store a configuration."""
+        newer = remembered_of(configuration)
+        if newer != self._latest:
+            self._latest = newer
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Store what is learned, until cancelled."""
+        while True:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            if not await self.save(self._latest):
+                with trio.move_on_after(RETRY_S):
+                    await self._changed.wait()
+                self._changed.set()

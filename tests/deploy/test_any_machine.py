@@ -1,0 +1,256 @@
+"""The procedures of docs/machines.md, on machines that are network namespaces."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.deploy.machines import Machine
+from tidefs.tests.namespaces import Net, run
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+NAMES = ("alpha", "beta", "gamma", "delta", "laptop")
+DATA = os.urandom(300_000)
+BOTH = ("--metaserver", "--chunkserver")
+
+
+class Host(Machine):
+    """A machine with a cluster directory. The word DIR in a command stands for that directory."""
+
+    @property
+    def directory(self):
+        return self.folder / "tide"
+
+    def run(self, line, *more, check=True):
+        words = [self.directory if word == "DIR" else word for word in line.split()]
+        return self.tidefs(*words, *more, check=check)
+
+    def join(self, inviter, *roles):
+        invitation = re.search(r"join (\S+) ", inviter.run("invite DIR", self.name, *roles).stdout)
+        return self.run(f"join {invitation[1]} DIR").stdout
+
+    def lose_disks(self):
+        self.run("down DIR --force")
+        shutil.rmtree(self.folder)
+        self.folder.mkdir()
+
+    def renumber(self, new):
+        run(*self.net.inside(self.name, "ip", "address", "flush", "dev", "eth0"))
+        run(*self.net.inside(self.name, "ip", "address", "add", f"{new}/24", "dev", "eth0"))
+
+    def servers(self):
+        return json.loads(self.tidefs("status", self.directory, "--json", check=False).stdout)[
+            "servers"
+        ]
+
+    def all_work(self, number):
+        """Whether `status` and `cluster status` agree that this many servers work."""
+        states = [one["state"] for one in self.servers()]
+        return (
+            len(states) == number
+            and set(states) <= {"leader", "follower", "up"}
+            and self.tidefs("cluster", "status", self.directory, check=False).returncode == 0
+        )
+
+    def use(self, source, work):
+        point = self.folder / "files"
+        point.mkdir(exist_ok=True)
+        self.run(f"mount {source}", point)
+        try:
+            return work(point / "data")
+        finally:
+            self.run("umount", point)
+
+    def reads(self, source="DIR"):
+        return self.use(source, lambda path: path.read_bytes()) == DATA
+
+
+@contextmanager
+def another_cluster(host, address):
+    """The metaserver of another cluster listens at an address of this host."""
+    other = host.folder / "other"
+    host.run(f"up {other} --chunkservers 1 --address {address.partition(':')[0]}")
+    host.run(f"down {other}")
+    file = other / "cluster.toml"
+    port = address.partition(":")[2]
+    file.write_text(re.sub(r"port = \d+", f"port = {port}", file.read_text(), count=1))
+    try:
+        host.run(f"up {other}")
+        yield
+    finally:
+        host.run(f"down {other}")
+
+
+def waiting_at(said):
+    return "--address " + re.search(r"--address (\S+) ", said)[1]
+
+
+@pytest.fixture
+def hosts(stage):
+    if os.geteuid() or not shutil.which("ip"):
+        pytest.skip("needs root and iproute2")
+    with Net(list(NAMES)) as net:
+        made = [Host(net, name, stage) for name in NAMES]
+        yield made
+        for host in made:
+            if (host.folder / "files").is_mount():
+                subprocess.run([*TIDEFS, "umount", host.folder / "files"], check=False)
+            if host.directory.exists():
+                host.run("down DIR --force", check=False)
+
+
+@pytest.fixture
+def first(hosts):
+    alpha = hosts[0]
+    alpha.run("up DIR --chunkservers 1 --address", alpha.net.address("alpha"))
+    return alpha
+
+
+def grow(alpha, beta, gamma):
+    waiting = [waiting_at(host.join(alpha, *BOTH)) for host in (beta, gamma)]
+    beta.run(f"cluster add DIR {' '.join(waiting)}")
+    gamma.run("volume set DIR root --copies 3")
+    gamma.use("DIR", lambda path: path.write_bytes(DATA))
+
+
+def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, wait_until):
+    alpha, beta, gamma, delta, _ = hosts
+    grow(alpha, beta, gamma)
+    delta.join(gamma, "--chunkserver")
+    wait_until(lambda: delta.all_work(7))
+    assert {(one["name"], one["host"]) for one in beta.servers()} == {
+        *(("meta-1", "beta"), ("alpha:meta-1", "alpha"), ("gamma:meta-1", "gamma")),
+        *(("chunk-1", "beta"), ("alpha:chunk-1", "alpha"), ("gamma:chunk-1", "gamma")),
+        ("delta:chunk-1", "delta"),
+    }
+    assert re.search(r"ADDRESS +HOST\n", delta.run("status DIR", check=False).stdout)
+    assert (
+        "3 metaservers and 4 chunkservers on alpha, beta, delta, gamma"
+        in alpha.run("up DIR").stdout
+    )
+    assert "gamma:meta-1 leads" in delta.run("cluster transfer DIR gamma").stdout
+    assert "use a machine that has a metaserver" in delta.run("access list DIR", check=False).stderr
+    assert "is running" in alpha.run("invite DIR beta --metaserver", check=False).stderr
+
+    alpha.run("down DIR")
+    commands = (
+        "volume list DIR",
+        "quota list DIR root",
+        "snapshot list DIR",
+        "locks DIR",
+        "chunkserver list DIR",
+    )
+    for host in (alpha, delta):
+        for command in commands:
+            host.run(command)
+    assert alpha.run("access add DIR laptop").stdout.count("10.77.0.") == 6
+    assert "alpha:meta-1 does not answer" in delta.run("cluster status DIR", check=False).stdout
+    alpha.run("up DIR")
+    delta.run("fsck DIR")
+
+    beta.run("chunkserver add DIR")
+    said = alpha.run("chunkserver drain DIR beta:chunk-2 delta").stdout
+    assert "on beta, `tidefs chunkserver remove DIR chunk-2`" in said
+    assert (
+        "on beta, `tidefs" in alpha.run("chunkserver remove DIR beta:chunk-2", check=False).stderr
+    )
+    beta.run("chunkserver remove DIR chunk-2")
+    delta.run("chunkserver remove DIR chunk-1")
+    assert delta.all_work(6)
+    alpha.run("access remove DIR delta")
+
+
+def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, wait_until):
+    alpha, beta, gamma, delta, laptop = hosts
+    token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop").stdout)[1]
+    original = token.partition("@")[2]
+    delta.join(alpha, "--chunkserver")
+    grow(alpha, beta, gamma)
+    assert laptop.reads(token)
+
+    beta.run("down DIR")
+    for name in ("meta-1", "chunk-1"):
+        shutil.rmtree(beta.directory / name)
+    assert "tidefs cluster replace" in beta.run("up DIR", check=False).stderr
+    beta.run("cluster replace DIR meta-1")
+    assert "is a member of the group" in alpha.run("access remove DIR beta", check=False).stderr
+
+    for lost, inviter in ((alpha, beta), (gamma, alpha)):
+        wait_until(lambda: delta.all_work(7))
+        wait_until(lambda: ", all have their" in delta.run("status DIR", check=False).stdout)
+        (old,) = [one["id"] for one in lost.servers() if one["name"] == "chunk-1"]
+        lost.lose_disks()
+        wait_until(
+            lambda asked=inviter: [one["state"] for one in asked.servers()].count("follower") == 1
+        )
+        assert "tidefs cluster replace" in lost.join(inviter, *BOTH)
+        lost.run("cluster replace DIR meta-1")
+        lost.run("chunkserver remove DIR", old)
+
+    delta.run("down DIR")
+    (delta.directory / "access" / "members").unlink()  # the chunkserver has its own memory
+    delta.run("up DIR")
+    wait_until(lambda: delta.all_work(7))
+    assert laptop.reads(original)
+    with another_cluster(alpha, original):
+        beta.run("down DIR")
+        assert laptop.reads(original)
+    assert "alpha:meta-1" in laptop.run(f"cluster status {original}", check=False).stdout
+
+
+def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first, wait_until):
+    alpha, beta, gamma, delta, _ = hosts
+    grow(alpha, beta, gamma)
+    said = beta.run("cluster remove DIR alpha gamma:meta-1").stdout
+    assert "`tidefs cluster remove DIR meta-1` on alpha" in said
+    alpha.run("cluster remove DIR meta-1")
+    waiting = [waiting_at(host.run("cluster prepare DIR").stdout) for host in (alpha, gamma)]
+    assert "has 3 members" in gamma.run(f"cluster add DIR {' '.join(waiting)}").stdout
+
+    delta.join(beta, *BOTH)
+    delta.run("cluster replace DIR alpha")
+    alpha.run("chunkserver drain DIR chunk-1")
+    alpha.run("chunkserver remove DIR chunk-1")
+    alpha.run("cluster remove DIR meta-1")
+    wait_until(lambda: alpha.all_work(6))
+    assert delta.reads()
+
+
+def test_addresses_change(hosts, first, wait_until):
+    alpha, beta, gamma, _, laptop = hosts
+    alpha.run("down DIR")
+    alpha.renumber("10.77.0.101")
+    refused = alpha.run("up DIR", check=False)
+    assert refused.returncode == 7
+    assert f"tidefs cluster readdress {alpha.directory}" in refused.stderr
+    before = (alpha.directory / "cluster.toml").read_text()
+    for wrong in ("10.77.0.99", "10.77.0.101:7000", "a=b b=a", "a=b a=c"):
+        assert alpha.run(f"cluster readdress DIR {wrong}", check=False).returncode == 2
+    assert (alpha.directory / "cluster.toml").read_text() == before
+    alpha.run("cluster readdress DIR 10.77.0.101")
+    grow(alpha, beta, gamma)
+
+    beta.renumber("10.77.0.102")
+    beta.run("cluster readdress DIR 10.77.0.102")
+    wait_until(lambda: gamma.all_work(6))
+
+    moves = {alpha: "10.77.0.101", beta: "10.77.0.102", gamma: "10.77.0.3"}
+    for number, host in enumerate(moves, 1):
+        host.run("down DIR")
+        host.renumber(f"10.88.0.{number}")
+    laptop.renumber("10.88.0.9")
+    changes = [f"{old}=10.88.0.{number}" for number, old in enumerate(moves.values(), 1)]
+    codes = [host.run("cluster readdress DIR", *changes, check=False).returncode for host in moves]
+    assert codes == [8, 0, 0]
+    for host in moves:
+        host.run("down DIR")
+    for host in moves:
+        host.run("up DIR", check=False)
+    wait_until(lambda: alpha.all_work(6))
+    assert "10.77." not in alpha.run("status DIR", check=False).stdout
+    assert laptop.reads(re.search(r"mount (\S+) ", beta.run("access add DIR laptop").stdout)[1])
