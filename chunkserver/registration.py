@@ -57,6 +57,7 @@ class Reporter:
         self._floor = floor
         self._capabilities = capabilities
         self._labels = labels
+        self._sends_time = True
         self._changed_chunks: dict[int, None] = {}
         self._wake = trio.Event()
         self._damage = DamageReports(self._wake_up)
@@ -128,6 +129,7 @@ class Reporter:
         """Send reports and heartbeats until the leader cannot be reached: TideError."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._changed_chunks.clear()
+        self._sends_time = True
         self._damage.begin()
         listed: set[int] | None = set()
         while True:
@@ -161,9 +163,14 @@ class Reporter:
 
     async def _send_heartbeat(self, peer: Peer, store: Store) -> None:
         total_bytes, free_bytes = store.space()
+        wall_ns = self._ports.clock.wall_ns() if self._sends_time else 0
         try:
-            await peer.call(Heartbeat(total_bytes, free_bytes))
+            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns=wall_ns))
         except TideError as error:
+            if error.code is Code.MALFORMED and self._sends_time:
+                self._sends_time = False  # release 0.1 refuses fields that it does not know
+                await self._send_heartbeat(peer, store)
+                return
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise
             # It answers, so it is alive: it may be confirming that it still leads.

@@ -28,6 +28,10 @@ COMMANDS = {
         ".commands.cluster",
         "Show the group of metaservers; add, remove or replace members",
     ),
+    "maintenance": (
+        ".commands.maintenance",
+        "Take servers down for a limited time without re-replication",
+    ),
     "access": (".commands.access", "Let other machines use a cluster, and nobody else"),
     "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
     "join": (".commands.invite", "Have servers of another machine's cluster on this one"),

@@ -146,7 +146,8 @@ class _Node:
         self._handover = SpaceHandover(self._transport, driver, config.server)
         self._upgrade = Upgrade(self._transport, driver, config.server, config.session_lease)
         self._view = MemberView(
-            config, driver, self._checkpointer, self._sender, ports.clock, self.addresses, pid
+            *(config, driver, self._checkpointer, self._sender, ports.clock, self.addresses, pid),
+            duplicates=self._transport.duplicates,
         )
         self._admission, self._guard = None, None
         if access is not None:

@@ -7,6 +7,7 @@ import msgspec
 from ...client.fuse import mountinfo
 from ...client.mount import status_file
 from ...fs.ids import ServerId, server_name
+from ...fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import ServerStatus, Status
 from ...fs.messages.mount import ConnectionStatus
@@ -49,7 +50,8 @@ class MountReport(msgspec.Struct):
 class Report(msgspec.Struct):
     """The report, as ``status --json`` prints it. ``problems`` are sentences; the cluster is
     healthy when there are none. ``notes`` are sentences that need no action. ``stored_bytes`` is
-    the space in files, without that in snapshots and in the trash."""
+    the space in files, without that in snapshots and in the trash. Each of the ``alerts`` is also a
+    sentence in ``problems`` or, if it is a notice, in ``notes``."""
 
     source: str
     cluster: str
@@ -69,12 +71,22 @@ class Report(msgspec.Struct):
     notes: list[str] = msgspec.field(default_factory=list)
     snapshot_bytes: int = 0
     trash_bytes: int = 0
+    alerts: list[Alert] = msgspec.field(default_factory=list)
+    in_maintenance: list[str] = msgspec.field(default_factory=list)
+    """The ids of the servers in maintenance."""
+
+    def add(self, alert: Alert) -> None:
+        """Add a finding."""
+        self.alerts.append(alert)
+        (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
+        self.healthy = not self.problems
 
     def as_builtins(self) -> Any:
         """For JSON."""
         built = msgspec.to_builtins(self)
         for mount, told in zip(self.mounts, built["mounts"], strict=True):
             told["connection"] = mount.connection and msgspec.structs.asdict(mount.connection)
+        built["alerts"] = [msgspec.structs.asdict(alert) for alert in self.alerts]
         return built
 
 
@@ -98,7 +110,8 @@ def report_of(source: str, status: Status | None, unreachable: str) -> Report:
         problems=[],
     )
     if status is None:
-        report.problems.append(unreachable)
+        remedy = "check the address, and start a majority of the metaservers"
+        report.add(Alert("NO_LEADER", ERROR, unreachable, remedy))
         return report
     report.cluster = status.cluster
     report.replicas = status.replicas_wanted
@@ -113,8 +126,15 @@ def report_of(source: str, status: Status | None, unreachable: str) -> Report:
     up = [server for server in status.servers if server.role != METASERVER]
     report.total_bytes = sum(server.total_bytes for server in up if server.state == "up")
     report.free_bytes = sum(server.free_bytes for server in up if server.state == "up")
-    report.problems, report.notes = list(status.problems), list(status.notes)
-    report.healthy = not report.problems
+    report.in_maintenance = [server_name(ServerId(server)) for server in status.in_maintenance]
+    named = {alert.sentence() for alert in status.alerts}
+    report.notes = [sentence for sentence in status.notes if sentence not in named]
+    report.healthy = True
+    for alert in status.alerts:
+        report.add(alert)
+    for sentence in status.problems:
+        if sentence not in named:  # a leader of release 0.2 or earlier names no check
+            report.add(Alert("UNCLASSIFIED", WARNING, sentence, ""))
     return report
 
 
@@ -157,8 +177,8 @@ def add_full_disks(report: Report, view: GroupView) -> None:
     """Add the followers whose disk is full. The leader reports its own."""
     for one in view.members:
         if one.status is not None and one.status.role != LEADER:
-            report.problems += full_disk(f"{METASERVER} {one.id}", one.status)
-    report.healthy = not report.problems
+            for sentence in full_disk(f"{METASERVER} {one.id}", one.status):
+                report.add(from_sentence("METADATA_DISK_FULL", WARNING, sentence))
 
 
 def add_local(
@@ -190,7 +210,11 @@ def add_local(
         members.append(server)
     report.servers = [*members, *known.values()]
     report.problems = [with_names(cluster, problem) for problem in report.problems]
-    report.healthy = not report.problems
+    report.notes = [with_names(cluster, note) for note in report.notes]
+    report.alerts = [
+        Alert(one.name, one.severity, *(with_names(cluster, s) for s in (one.cause, one.remedy)))
+        for one in report.alerts
+    ]
 
 
 def _mount_report(ref: MountRef) -> MountReport:
@@ -214,20 +238,19 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
 
 def _judge(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:
     """Set the state from both sources, and add the problems."""
+    severity = NOTICE if server.id in report.in_maintenance else WARNING
     if not server.pid:
         server.state = "down"
-        lost = member.role == METASERVER and is_lost(cluster.member_folder(member))
-        report.problems.append(
-            cluster.loss_message(member)
-            if lost
-            else f"{server.name} does not run: `tidefs up {cluster.folder}` starts it"
-        )
+        if member.role == METASERVER and is_lost(cluster.member_folder(member)):
+            report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
+        else:
+            cause, remedy = f"{server.name} does not run", f"`tidefs up {cluster.folder}` starts it"
+            report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
     elif server.state == "down":
         server.state = "unreachable"
     if server.state == "unreachable" and report.reachable:
-        report.problems.append(
-            f"{server.name} runs (pid {server.pid}), but the leader does not hear from it:"
-            f" see {cluster.folder_of(server.name)}/log"
-        )
+        cause = f"{server.name} runs (pid {server.pid}), but the leader does not hear from it"
+        remedy = f"see {cluster.folder_of(server.name)}/log"
+        report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
     if member.joining:
-        report.problems.append(cluster.joining_message(member))
+        report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))

@@ -16,6 +16,7 @@ from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import table
 from ..exits import Exit, Failure
+from .cluster_set import set_
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
@@ -51,6 +52,9 @@ _timeout = click.option(
 )
 def cluster() -> None:
     """The subcommands are below."""
+
+
+cluster.add_command(set_)
 
 
 def _command(name: str, line: str) -> Callable[[Callable[..., Any]], click.Command]:

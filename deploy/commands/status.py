@@ -5,6 +5,7 @@ import json
 import click
 
 from ...fs.errors import TideError
+from ...fs.messages.health import ERROR, NOTICE
 from ...fs.messages.meta import Status
 from ...fs.process.quantities import format_size
 from ..admin import metrics, unsent_work
@@ -119,7 +120,7 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
     """The report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
-    lines += [f"  {sentence}" for sentence in report.problems + report.notes]
+    lines += [f"  {line}" for line in _findings(report)]
     if report.cluster:
         lines += ["", f"cluster  {report.cluster}"]
     if report.reachable:
@@ -142,6 +143,17 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
         heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
     return lines
+
+
+def _findings(report: Report) -> list[str]:
+    """The alerts, the most severe first, then the other notes."""
+    order = {ERROR: 0, NOTICE: 2}
+    alerts = sorted(report.alerts, key=lambda alert: order.get(alert.severity, 1))
+    named = {alert.sentence() for alert in alerts}
+    return [
+        *(f"{alert.severity} {alert.name}: {alert.sentence()}" for alert in alerts),
+        *(note for note in report.notes if note not in named),
+    ]
 
 
 def _mount_line(mount: MountReport) -> str:

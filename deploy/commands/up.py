@@ -119,6 +119,8 @@ def _check_same(
         " cluster runs",
         "--chunkservers": f"`tidefs chunkserver add|remove {cluster.folder}` changes that while the"
         " cluster runs",
+        "--replicas": f"omit the option; `tidefs cluster set {cluster.folder} --copies N` changes"
+        " the count",
     }
     for option, (wanted, there) in found.items():
         if wanted is not None and wanted != there:

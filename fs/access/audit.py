@@ -12,6 +12,8 @@ from typing import Any
 
 from ..messages import access, check, chunkservers, own_snapshots, raft, snapshots, volumes
 from ..messages.base import Request
+from ..messages.maintenance import StartMaintenance, StopMaintenance
+from ..messages.replica_count import SetReplicaCount
 from ..ports.clock import Clock
 from ..rpc.peer import Peer
 
@@ -31,6 +33,7 @@ ACTS = frozenset(
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),
+        *(StartMaintenance, StopMaintenance, SetReplicaCount),
     }
 )
 """Administrative requests."""

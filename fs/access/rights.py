@@ -13,6 +13,7 @@ from ..messages import (
     chunk,
     chunkservers,
     locks,
+    maintenance,
     meta,
     modlog,
     names,
@@ -20,6 +21,7 @@ from ..messages import (
     promises,
     quotas,
     raft,
+    replica_count,
     snapshot_usage,
     snapshots,
     trash,
@@ -67,6 +69,8 @@ OF_THE_UNLIMITED = frozenset(
         access.Identify,
         *(chunkservers.ListChunkservers, chunkservers.DrainChunkservers),
         chunkservers.ForgetChunkservers,
+        *(maintenance.ListMaintenance, maintenance.StartMaintenance, maintenance.StopMaintenance),
+        replica_count.SetReplicaCount,
     }
 )
 """What a client may not ask whose access is limited, by any option of `tidefs access add`."""

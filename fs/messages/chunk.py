@@ -382,10 +382,11 @@ class ReportChunks(Request[Done]):
 
 @method(0x0242)
 class Heartbeat(Request[Done]):
-    """The server is alive, and has this much space."""
+    """The server is alive, and has this much space. ``wall_ns``: its time of day; 0: not sent."""
 
     total_bytes: int
     free_bytes: int
+    wall_ns: int = 0
 
 
 @method(0x0243)

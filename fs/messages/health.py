@@ -21,3 +21,9 @@ class Alert(Message):
     def sentence(self) -> str:
         """Cause and remedy in one line."""
         return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
+
+
+def from_sentence(name: str, severity: str, sentence: str, *, separator: str = ": ") -> Alert:
+    """The alert for a message whose remedy follows its last ``separator``."""
+    cause, _, remedy = sentence.rpartition(separator)
+    return Alert(name, severity, cause, remedy) if cause else Alert(name, severity, sentence, "")

@@ -203,6 +203,8 @@ class Status(Message):
     trash_bytes: int = 0
     alerts: list[Alert] = msgspec.field(default_factory=list)
     """The findings of the health checks. Each is also a sentence in ``problems`` or ``notes``."""
+    in_maintenance: list[int] = msgspec.field(default_factory=list)
+    """The ids of the servers in maintenance."""
 
 
 # --- reads -----------------------------------------------------------------------------------

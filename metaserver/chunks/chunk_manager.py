@@ -17,6 +17,7 @@ from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import Commit, NewChunk
+from ...fs.messages.places import ServerPlace
 from ...fs.ports.randomness import Randomness
 from ...fs.rpc.peer import Peer
 from ..config import MetaserverConfig
@@ -24,15 +25,18 @@ from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
-from ..state.records import ServerRecord
 from .connections import ChunkserverConnections
 from .copy_on_write import WriteCopies
 from .deletion import Deletion
+from .duplicates import Duplicates
 from .handles import HandleAllocator, VersionCounter
 from .locations import Chunkservers, Damage
 from .pending_cuts import PendingCuts
 from .reservations import Reservation, Reservations
 from .write_grants import Grants
+
+DUPLICATE_HOLD_TIMEOUTS = 12
+"""The hold time of ``duplicates.py``, in units of ``chunkserver_dead``: a minute by default."""
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +60,8 @@ class ChunkManager:
         self.servers = Chunkservers(config.chunkserver_dead * 10**6, config.domain_label)
         self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
+        hold_ns = DUPLICATE_HOLD_TIMEOUTS * config.chunkserver_dead * 10**6
+        self.duplicates = Duplicates(config.heartbeat * 10**6, hold_ns)
         self.deletion = Deletion(driver, term, self.servers, self.connections)
         self.reservations = Reservations(self.servers.changed.add)
         self.handles = HandleAllocator(self._reserve_handles, HANDLES_PER_RESERVATION // 4)
@@ -112,8 +118,14 @@ class ChunkManager:
     # --- chunkservers ------------------------------------------------------------------------
 
     def register(self, peer: Peer, request: Register) -> None:
-        """A chunkserver is up, and reached on this connection. Its chunks will be reported."""
+        """A chunkserver is up, and reached on this connection. Its chunks will be reported.
+
+        IN_USE: another process has its id.
+        """
         place = request.place
+        known, recorded = self.servers.get(place.server), self._recorded_place(place.server)
+        self.duplicates.admit(place, request.pid, known, recorded, self._clock.now_ns())
+        has_moved = known is not None and known.place != place  # the state may lag behind
         before = self.connections.set(place.server, peer)
         self.grants.forget_server(place.server)
         self.servers.register(
@@ -127,13 +139,27 @@ class ChunkManager:
         if before is not None:
             before.close("it registered on another connection")
         log.info("chunkserver %016x on %s is up", place.server, place.host)
-        record = ServerRecord(place.server, CHUNKSERVER, place.host, place.addresses)
-        if record not in self._state.servers():
-            self._admit(AdmitServer(*record))
+        if has_moved or recorded != place:
+            self._admit(AdmitServer(place.server, CHUNKSERVER, place.host, place.addresses))
+
+    def _recorded_place(self, server: int) -> ServerPlace | None:
+        for record in self._state.servers():
+            if record.server == server and record.role == CHUNKSERVER:
+                return ServerPlace(server, record.host, record.addresses)
+        return None
+
+    def set_maintenance(self, servers: Iterable[int]) -> None:
+        """These servers, of any role, are in maintenance, and no others."""
+        admitted = (record.server for record in self._state.servers() if record.role == CHUNKSERVER)
+        found = frozenset(servers).intersection(admitted)
+        if found != self.servers.in_maintenance:
+            self.servers.in_maintenance = found
+            self.changed()
 
     def servers_changed(self) -> None:
         """The state has other chunkservers that are to be emptied, or knows some no more."""
         self.servers.drain(self._state.draining())
+        self.set_maintenance(self.servers.in_maintenance)
         admitted = {record.server for record in self._state.servers()}
         for server in self.servers.all():
             if not server.connected and server.server not in admitted:
@@ -164,6 +190,8 @@ class ChunkManager:
         self.servers.heartbeat(
             server, request.total_bytes, request.free_bytes, self._clock.now_ns()
         )
+        if request.wall_ns and (found := self.servers.get(server)) is not None:
+            found.clock_error_ns = request.wall_ns - self._driver.group_clock.wall_ns()
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
         """A part of the list of all chunks of a chunkserver."""

@@ -10,7 +10,7 @@ from ..state.machine import State
 from .chunk_manager import ChunkManager
 from .lacking import LackingChunks
 from .locations import Chunkserver
-from .rereplication import CopyOrder, UnderReplicated, need_of, next_copies
+from .rereplication import CopyOrder, UnderReplicated, due_need, next_copies
 from .write_grants import candidate_of
 
 COPIES_AT_ONCE = 4
@@ -80,6 +80,7 @@ class Copying:
                 for server in self._chunks.servers.all()
             ],
             [candidate_of(server).has_room for server in self._chunks.servers.up()],
+            self._chunks.servers.in_maintenance,
         )
         if situation != self._situation:
             self._situation = situation
@@ -122,14 +123,7 @@ class Copying:
             return None
         servers = self._chunks.servers
         wanted = self._state.copies_in(chunk.volume)
-        return need_of(
-            handle,
-            chunk.version,
-            servers.holders(handle),
-            wanted,
-            self._is_expected_back,
-            servers.listing(),
-        )
+        return due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
 
     def _is_expected_back(self, server: Chunkserver) -> bool:
         return self._clock.now_ns() - server.down_since_ns < self._repair_after_ns

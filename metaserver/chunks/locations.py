@@ -41,6 +41,8 @@ class Chunkserver:
         self.free_bytes = 0
         self.on_way_bytes = 0
         """What moves that are not over bring here, less what they take away."""
+        self.clock_error_ns = 0
+        """How far its time of day is ahead of the metaservers'; 0 if it does not report it."""
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
@@ -113,6 +115,8 @@ class Chunkservers:
         self._domain_label = domain_label
         self._servers: dict[int, Chunkserver] = {}
         self._draining: frozenset[int] = frozenset()
+        self.in_maintenance: frozenset[int] = frozenset()
+        """The chunkservers in maintenance, also those that this leader has not heard from."""
         self._table = ReplicaTable()
         self.changed = HandleSet()
         """Chunks that may have too few or too many copies since somebody looked at them."""
@@ -141,6 +145,7 @@ class Chunkservers:
         server.draining = place.server in self._draining
         server.forgotten = False
         server.pid = pid
+        server.clock_error_ns = 0
         server.connected = True
         server.damaged.clear()
         server.begin_report()

@@ -86,7 +86,7 @@ class Maintenance:
             self._pause_ms * 10**6,
         )
         self._copies: dict[int, int] = {}
-        """The number of copies in each volume, as of the last look at all chunks."""
+        """The number of copies in each volume (0: the cluster), as of the last look at all."""
         self._looked_at_all_ns = 0
         self._lost: list[int] = []
         self._lost_in: list[int] = []
@@ -113,6 +113,7 @@ class Maintenance:
 
     async def _look(self) -> None:
         copies = {volume.root: volume.copies for volume in self._state.tables.volumes.all()}
+        copies[0] = self._state.totals.replicas
         age_ns = self._clock.now_ns() - self._looked_at_all_ns
         if copies != self._copies or age_ns >= LOOK_AT_ALL_MS * 10**6:
             self._copies, self._looked_at_all_ns = copies, self._clock.now_ns()
@@ -145,7 +146,7 @@ class Maintenance:
         self._chunks.cuts.examine(handle, chunk)
         if chunk is None:
             lacking.discard(handle)
-            self.moving.misplaced.discard(handle)
+            self.moving.discard(handle)
             if servers.holders(handle):
                 self._collecting.suspect(handle)
             return
@@ -160,7 +161,7 @@ class Maintenance:
         if need is None and len(holders) == wanted:
             self.moving.examine(handle, holders)
         else:
-            self.moving.misplaced.discard(handle)
+            self.moving.discard(handle)
         if len(holders) > wanted:
             self._collecting.suspect(handle)
 

@@ -1,8 +1,8 @@
 """Which copies of chunks to move, and where to. Pure.
 
-A copy is moved off a server that is to be emptied, out of a failure domain that has another copy
-while there are more domains, and from a full server to an emptier one. No move brings copies closer
-together.
+A copy is moved off a server that is to be emptied, out of a failure domain or a host that has
+another copy while there are more of them, and from a full server to an emptier one. No move brings
+copies closer together.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -34,6 +34,12 @@ def rank_of(holders: Sequence[Chunkserver]) -> int | None:
     return domains if domains < len(holders) else None
 
 
+def host_rank_of(holders: Sequence[Chunkserver]) -> int | None:
+    """The number of hosts, if it is lower than the number of replicas; otherwise None."""
+    hosts = len({holder.place.host for holder in holders})
+    return hosts if hosts < len(holders) else None
+
+
 def move_apart(
     handle: int,
     holders: Sequence[Chunkserver],
@@ -41,7 +47,19 @@ def move_apart(
     below: Callable[[int], int],
 ) -> Move | None:
     """The move for a chunk with a rank; None: there is no better place now."""
-    source = most_superfluous(holders, holders)
+    first = most_superfluous(holders, holders)
+    sources = [first] if first.draining else sorted(holders, key=lambda one: one is not first)
+    moves = (_move_from(source, handle, holders, candidates, below) for source in sources)
+    return next(filter(None, moves), None)
+
+
+def _move_from(
+    source: Chunkserver,
+    handle: int,
+    holders: Sequence[Chunkserver],
+    candidates: Sequence[Candidate],
+    below: Callable[[int], int],
+) -> Move | None:
     others = [holder.site for holder in holders if holder is not source]
     there = {holder.server for holder in holders}
     free = [candidate for candidate in candidates if candidate.server not in there]
@@ -49,8 +67,8 @@ def move_apart(
     if not chosen:
         return None
     site = next(candidate.site for candidate in free if candidate.server == chosen[0])
-    before = spread_of(holder.site for holder in holders).domains
-    if not source.draining and spread_of([*others, site]).domains <= before:
+    before = spread_of(holder.site for holder in holders)
+    if not source.draining and spread_of([*others, site]) <= before:
         return None
     return Move(handle, source.server, chosen[0])
 

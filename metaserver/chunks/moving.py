@@ -5,7 +5,8 @@ than before. If it is interrupted, garbage collection deletes the one that is to
 chunk is copied while it may be written.
 
 Which copies to move is decided in ``moves.py``. Chunks that have too few copies come first: nothing
-is moved while ``copying.py`` is at work.
+is moved while ``copying.py`` is at work. While a chunkserver is in maintenance, only drains
+continue.
 """
 
 import logging
@@ -19,7 +20,7 @@ from ..replication.driver import Driver
 from ..state.machine import State
 from .chunk_manager import ChunkManager
 from .locations import Chunkserver
-from .moves import Move, levels, move_apart, rank_of, uneven_pairs
+from .moves import Move, host_rank_of, levels, move_apart, rank_of, uneven_pairs
 from .ranked_chunks import RankedChunks
 from .write_grants import candidate_of
 
@@ -47,6 +48,8 @@ class Moving:
         """``bytes_per_s``: of all moves together; 0: nothing is moved."""
         self.misplaced = RankedChunks()
         """By ``moves.rank_of``."""
+        self._sharing_hosts = RankedChunks()
+        """By ``moves.host_rank_of``."""
         self.levelling: tuple[Chunkserver, Chunkserver] | None = None
         """The servers between which chunks are being moved because their use differs."""
         self._state = state
@@ -70,19 +73,32 @@ class Moving:
         """How many chunks have copies in one failure domain, though there are others."""
         return sum(self.misplaced.count(rank) for rank in range(1, self._domains()))
 
+    @property
+    def on_one_host(self) -> int:
+        """How many chunks have several replicas, all on one host, although there are others."""
+        return self._sharing_hosts.count(1) if self._hosts() > 1 else 0
+
     def examine(self, handle: int, holders: Sequence[Chunkserver]) -> None:
         """The chunk has all its copies, here."""
-        rank = rank_of(holders)
-        if rank is None:
-            self.misplaced.discard(handle)
-        else:
-            self.misplaced.put(handle, rank)
+        for chunks, rank in (
+            (self.misplaced, rank_of(holders)),
+            (self._sharing_hosts, host_rank_of(holders)),
+        ):
+            if rank is None:
+                chunks.discard(handle)
+            else:
+                chunks.put(handle, rank)
+
+    def discard(self, handle: int) -> None:
+        """The chunk is gone, or has too few or too many replicas to be moved."""
+        self.misplaced.discard(handle)
+        self._sharing_hosts.discard(handle)
 
     def look_again(self) -> None:
         """Begin moves that have become possible. Call it now and then."""
         situation = (
             [
-                (server.server, server.connected, server.draining, server.domain)
+                (server.server, server.connected, server.draining, server.site)
                 for server in self._chunks.servers.all()
             ],
             [candidate_of(server).has_room for server in self._chunks.servers.up()],
@@ -90,8 +106,11 @@ class Moving:
         if situation != self._situation:
             self._situation = situation
             self.misplaced.try_all_again()
+            self._sharing_hosts.try_all_again()
         while self._failed:
-            self.misplaced.try_again(self._failed.pop())
+            handle = self._failed.pop()
+            self.misplaced.try_again(handle)
+            self._sharing_hosts.try_again(handle)
         self._work.set()
 
     async def run(self) -> None:
@@ -111,11 +130,17 @@ class Moving:
 
     async def _next_misplaced(self) -> Move | None:
         """The next chunk with a copy that should be elsewhere, and can be."""
+        if self._chunks.servers.in_maintenance:
+            return await self._next_of(self.misplaced, range(1))
+        move = await self._next_of(self.misplaced, range(self._domains()))
+        return move or await self._next_of(self._sharing_hosts, range(self._hosts()))
+
+    async def _next_of(self, chunks: RankedChunks, ranks: range) -> Move | None:
         tried = 0
-        while handle := self.misplaced.next(range(self._domains())):
-            self.misplaced.tried(handle)
+        while handle := chunks.next(ranks):
+            chunks.tried(handle)
             holders = self._chunks.servers.holders(handle)
-            if self._is_complete(handle, holders) and rank_of(holders) is not None:
+            if self._is_complete(handle, holders):
                 staying = [candidate_of(server) for server in self._chunks.servers.staying()]
                 move = move_apart(handle, holders, staying, self._randomness.below)
                 if move is not None:
@@ -131,9 +156,15 @@ class Moving:
         known = {server.domain for server in servers if server.domain}
         return max(1, len(known) + any(not server.domain for server in servers))
 
+    def _hosts(self) -> int:
+        """How many hosts can take replicas."""
+        return len({server.place.host for server in self._chunks.servers.staying()})
+
     def _next_to_level(self) -> Move | None:
         """A chunk on a server that is fuller than others."""
         self.levelling = None
+        if self._chunks.servers.in_maintenance:
+            return None
         for source, target in uneven_pairs(self._chunks.servers.staying()):
             only_there = source.replicas.handles - target.replicas.handles
             for handle in only_there.take(LOOKED_AT):

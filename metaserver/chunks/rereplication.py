@@ -6,8 +6,11 @@ Pure: it is given what is known, and returns what to do.
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from .locations import Chunkserver
+from .locations import Chunkserver, Chunkservers
 from .placement import Candidate, place
+
+SAFE_REPLICAS = 2
+"""With fewer available replicas, a chunk that wants more is re-replicated despite maintenance."""
 
 
 class UnderReplicated(NamedTuple):
@@ -66,6 +69,31 @@ def need_of(
         useless,
         tuple(server.server for server in good + expected),
     )
+
+
+def due_need(
+    handle: int,
+    version: int,
+    servers: Chunkservers,
+    wanted: int,
+    is_expected_back: Callable[[Chunkserver], bool],
+) -> UnderReplicated | None:
+    """What the chunk lacks even if all servers return that are expected to, or are in maintenance.
+
+    A server in maintenance that has not registered with this leader may hold any chunk.
+    """
+    holders, listing, planned = servers.holders(handle), servers.listing(), servers.in_maintenance
+    if not planned:
+        return need_of(handle, version, holders, wanted, is_expected_back, listing)
+
+    def returns(server: Chunkserver) -> bool:
+        return server.server in planned or is_expected_back(server)
+
+    unknown = sum(servers.get(number) is None for number in planned)
+    need = need_of(handle, version, holders, wanted - unknown, returns, listing)
+    if need is None and wanted > SAFE_REPLICAS:
+        return need_of(handle, version, holders, SAFE_REPLICAS, is_expected_back, listing)
+    return need
 
 
 def next_copies(

@@ -2,11 +2,12 @@
 
 from collections.abc import Collection, Iterator
 
-from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import CHUNKSERVER
 from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
 from ..chunks.write_grants import candidate_of
 from .leader import Leader
+from .server_list import server_title
 
 SAMPLE = 200
 """Of so many chunks the lengths are looked up, to know about how much a server has."""
@@ -56,12 +57,12 @@ def notes(leader: Leader) -> Iterator[str]:
             yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
     if count := moving.too_close:
         label = leader.config.domain_label
-        yield f"{count:,} chunks have copies with the same {label}: they are being moved apart"
+        when = "will be" if leader.chunks.servers.in_maintenance else "are being"
+        yield f"{count:,} chunks have copies with the same {label}: they {when} moved apart"
     if moving.levelling is not None:
         full, empty = moving.levelling
         yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more room"
 
 
 def _name(server: Chunkserver) -> str:
-    host = f" on {server.place.host}" if server.place.host else ""
-    return f"chunkserver {server_name(ServerId(server.server))}{host}"
+    return server_title(CHUNKSERVER, server.server, server.place.host)

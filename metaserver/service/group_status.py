@@ -1,16 +1,21 @@
-"""The group of metaservers in GetStatus: the state of each, and its problems in words. Pure."""
+"""The group of metaservers in GetStatus: the state of each, and its health."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from ...fs.messages.health import NOTICE, WARNING, Alert
 from ...fs.messages.raft import Configuration
+from ...fs.ports.clock import elapsed_ns
 from ..raft.contract import Progress
 from ..replication.clocks import OFF_NS, Clocks, ahead_or_behind, how_long
 from ..replication.reconfiguration_plan import name_of
+from .leader import Leader
 
 DOWN_AFTER_NS = 2 * 10**9
 FAR_BEHIND_ENTRIES = 10_000
+SET_CLOCK = "set it, for instance with timedatectl"
 _SECOND_NS = 10**9
+_CATCH_UP = "wait; if it does not catch up, check its disk and network"
 
 
 class GroupView(NamedTuple):
@@ -23,6 +28,7 @@ class GroupView(NamedTuple):
     led_since_ns: int
     now_ns: int
     clocks: Clocks
+    in_maintenance: Collection[int] = ()
 
     def members(self) -> list[int]:
         """All members, also those that are being removed."""
@@ -47,56 +53,95 @@ class GroupView(NamedTuple):
             return "down"
         return "learner" if server in self.configuration.learners else "follower"
 
-    def problems(self) -> list[str]:
-        """Sentences for a person."""
-        found = [sentence for server in self.members() for sentence in self._problems_of(server)]
-        voters = self.configuration.voters
-        up = sum(not self.is_down(server) for server in voters)
-        if up < len(voters) and up - 1 < len(voters) // 2 + 1:
-            found.append(
-                f"{up} of {len(voters)} metaservers are up: if one more goes down, nothing can be"
-                " read or changed until one of them is back"
-            )
-        return found + self._clock_problems()
+    @property
+    def clocks_disagree(self) -> bool:
+        """Whether the clocks differ, and no majority says which one is right."""
+        return self.clocks.right_ns is None and self.clocks.spread_ns > OFF_NS
 
-    def _clock_problems(self) -> list[str]:
-        clocks, remedy = self.clocks, "for instance with timedatectl"
-        if clocks.right_ns is None and clocks.spread_ns > OFF_NS:
-            return [
-                f"the clocks of the metaservers are {how_long(clocks.spread_ns)} apart, and no"
-                f" majority agrees: set those that are wrong, {remedy}. Until then files get the"
-                " time of the leader"
-            ]
-        errors = {one: clocks.error_ns(one) for one in self.members() if not self.is_down(one)}
-        return [
-            f"the clock of {self._name(one)} is {ahead_or_behind(error_ns)} the others': set it,"
-            f" {remedy}"
-            for one, error_ns in errors.items()
-            if error_ns
-        ]
+    def alerts(self) -> Iterator[Alert]:
+        """The findings about the group."""
+        for server in self.members():
+            if server != self.server:
+                yield from self._alerts_of(server)
+        voters = self.configuration.voters
+        down = [server for server in voters if self.is_down(server)]
+        up = len(voters) - len(down)
+        if down and up - 1 < len(voters) // 2 + 1:
+            is_planned = all(server in self.in_maintenance for server in down)
+            yield Alert(
+                "MAJORITY_AT_RISK",
+                NOTICE if is_planned else WARNING,
+                f"{up} of {len(voters)} metaservers are up: if one more goes down, nothing can be"
+                " read or changed until one of them is back",
+                "" if is_planned else "start or replace the metaservers that are down",
+            )
+        yield from self._clock_alerts()
+
+    def _clock_alerts(self) -> Iterator[Alert]:
+        if self.clocks_disagree:
+            yield Alert(
+                "CLOCK_SKEW",
+                WARNING,
+                f"the clocks of the metaservers are {how_long(self.clocks.spread_ns)} apart, and no"
+                " majority agrees",
+                "set those that are wrong, for instance with timedatectl. Until then files get the"
+                " time of the leader",
+            )
+            return
+        for server in self.members():
+            if not self.is_down(server) and (error_ns := self.clocks.error_ns(server)):
+                skew = ahead_or_behind(error_ns)
+                cause = f"the clock of {self._name(server)} is {skew} the others'"
+                yield Alert("CLOCK_SKEW", WARNING, cause, SET_CLOCK)
 
     def _name(self, server: int) -> str:
         hosts = {place.server: place.host for place in self.configuration.places}
         return name_of(server, hosts.get(server, ""))
 
-    def _problems_of(self, server: int) -> list[str]:
-        name = self._name(server)
-        if server == self.server:
-            return []
+    def _alerts_of(self, server: int) -> Iterator[Alert]:
+        name, is_planned = self._name(server), server in self.in_maintenance
+        severity = NOTICE if is_planned else WARNING
         if self.is_down(server):
             seconds = self._silent_ns(server) // _SECOND_NS
-            return [f"{name} is down: it has not been heard of for {seconds} s"]
-        found = []
-        progress = self.progress.get(server)
-        if progress is not None and progress.needs_snapshot:
-            found.append(f"{name} has fallen behind the log, and is being sent a checkpoint")
-        elif progress is not None and progress.heard_ns:
-            behind = self.last_index - progress.match_index
-            if behind > FAR_BEHIND_ENTRIES:
-                found.append(f"{name} is {behind} entries behind the leader")
-        if server in self.configuration.learners:
-            found.append(
-                f"{name} has the log and no vote: what added it has not come to its end; repeat"
-                " that, or remove it"
+            yield Alert(
+                "METASERVER_DOWN",
+                severity,
+                f"{name} is down: it has not been heard of for {seconds} s",
+                "" if is_planned else "start it; if its disk is lost, run `tidefs cluster replace`",
             )
-        return found
+            return
+        if lag := self._lag(server):
+            yield Alert("METASERVER_BEHIND", severity, f"{name} {lag}", _CATCH_UP)
+        if server in self.configuration.learners:
+            yield Alert(
+                "MEMBER_NOT_VOTING",
+                WARNING,
+                f"{name} has the log and no vote, because its addition is incomplete",
+                "repeat the command that added it, or remove it",
+            )
+
+    def _lag(self, server: int) -> str:
+        """How a member is behind the leader; empty: it keeps up."""
+        progress = self.progress.get(server)
+        if progress is None:
+            return ""
+        if progress.needs_snapshot:
+            return "has fallen behind the log, and is being sent a checkpoint"
+        behind = self.last_index - progress.match_index
+        is_far = progress.heard_ns and behind > FAR_BEHIND_ENTRIES
+        return f"is {behind} entries behind the leader" if is_far else ""
+
+
+def group_of(leader: Leader) -> GroupView:
+    """The group as it is now."""
+    core, clock = leader.driver.core, leader.ports.clock
+    return GroupView(
+        server=leader.config.server,
+        configuration=core.configuration,
+        progress=core.progress(),
+        last_index=core.next_index - 1,
+        led_since_ns=leader.began_ns + clock.asleep_ns(),
+        now_ns=elapsed_ns(clock),
+        clocks=leader.driver.group_clock.clocks(core.configuration, leader.config.server),
+        in_maintenance=leader.windows.remaining_ms(),
+    )

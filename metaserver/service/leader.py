@@ -35,6 +35,9 @@ from ..state.effects import (
 from ..state.entries import FormatCluster
 from ..state.machine import State
 from .corrections import Corrections
+from .incidents import IncidentLog
+from .maintenance_windows import MaintenanceWindows
+from .member_status import MemberView
 from .migration import Migration
 from .mutations import Mutations
 from .snapshot_schedule import SnapshotKeeper
@@ -56,12 +59,15 @@ class Leader:
         state: State,
         term: int,
         statistics: RecallStatistics,
+        view: MemberView | None = None,
     ) -> None:
         self.config = config
         self.ports = ports
         self.driver = driver
         self.state = state
         self.term = term
+        self.view = view
+        self.incidents = IncidentLog()
         clock = PauseAwareClock(ports.clock, HEARTBEATS_PER_GAP * config.heartbeat * 10**6)
         self.clock = clock
         self.began_ns = clock.now_ns()
@@ -72,6 +78,7 @@ class Leader:
             state, self.sessions.promises, self.sessions.grace_period, self.recalls
         )
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
+        self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
             state, self.chunks.connections, ports.clock, ports.randomness
         )
@@ -131,6 +138,7 @@ class Leader:
             nursery.start_soon(self.chunks.run)
             nursery.start_soon(self.capabilities.run)
             nursery.start_soon(self.maintenance.run)
+            nursery.start_soon(self.windows.run)
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_keeper.run)
             nursery.start_soon(self.trash.run)

@@ -1,5 +1,7 @@
 """GetMember and GetMetrics: one member as it sees itself and the group."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from ...fs.messages.places import ServerPlace
@@ -29,7 +31,10 @@ class MemberView:
         clock: Clock,
         addresses: list[str],
         pid: int,
+        duplicates: Callable[[], list[str]] = list,
     ) -> None:
+        """``duplicates``: a sentence for each member whose id a second process claims."""
+        self.duplicates = duplicates
         self.server = config.server
         self.recalls = RecallStatistics()
         self._config = config

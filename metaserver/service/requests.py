@@ -25,8 +25,10 @@ from ...fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
 from ...fs.messages.quotas import ListQuotas
+from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
@@ -40,11 +42,14 @@ from ..state.read_requests import READS, Answer, content, opened
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration
-from .cluster_status import Incident, IncidentLog, space, status
+from .cluster_status import space, status
 from .compound import Execution, parse
+from .incidents import Incident
 from .leader import Leader
+from .maintenance_mode import MaintenanceMode
 from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
+from .replica_count import set_replica_count
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .write_only import WriteOnlyFiles
@@ -91,10 +96,11 @@ class Service:
         )
         self._write_only = WriteOnlyFiles(leader)
         self._authorization = Authorization(leader.state, leader.sessions)
-        self._incidents = IncidentLog()
+        self._incidents = leader.incidents
         self._resuming: dict[Peer, meta.ResumeSession] = {}
         """The parts so far of a ResumeSession that comes in several."""
         administration = ChunkserverAdministration(leader)
+        maintenance = MaintenanceMode(leader)
         self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
@@ -132,6 +138,10 @@ class Service:
             ListChunkservers: lambda request, caller: administration.list_all(request),
             DrainChunkservers: lambda request, caller: administration.drain(request),
             ForgetChunkservers: lambda request, caller: administration.forget(request),
+            ListMaintenance: lambda request, caller: maintenance.list_all(request),
+            StartMaintenance: lambda request, caller: maintenance.start(request),
+            StopMaintenance: lambda request, caller: maintenance.stop(request),
+            SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
             chunk_messages.Register: self._register,
             chunk_messages.ReportChunks: self._report_chunks,
             chunk_messages.Heartbeat: self._heartbeat,
@@ -346,7 +356,7 @@ class Service:
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         limited = self._authorization.limits(caller.peer) is not None
-        return Answer(status(self._leader, self._view, self._incidents, limited=limited))
+        return Answer(status(self._leader, self._view, limited=limited))
 
     async def _read_copies(self, request: ReadCopies, caller: Caller) -> Answer:
         asked = chunk_messages.ReadAll(request.after, request.only)

@@ -33,7 +33,7 @@ class Term:
     ) -> None:
         self.number = number
         self._driver = driver
-        self._leader = Leader(config, ports, driver, driver.state, number, view.recalls)
+        self._leader = Leader(config, ports, driver, driver.state, number, view.recalls, view)
         self.service = Service(self._leader, view)
         self.corrections = self._leader.corrections
         self.reconfiguration = Reconfiguration(driver, ports.clock, config.server)

@@ -315,6 +315,20 @@ class ForgetServers(Request[Done]):
     servers: list[int]
 
 
+@method(0x0358)
+class ChooseReplicaCount(Request[Done]):
+    """An administrator sets the replica count of the volumes that have none of their own."""
+
+    replicas: int
+
+
+@method(0x0359)
+class SetWindows(Request[Done]):
+    """Replace all maintenance windows: (server, remaining milliseconds) of each."""
+
+    windows: list[tuple[int, int]]
+
+
 @method(0x0340)
 class ReleaseBudgets(Request[Done]):
     """A session has answered the recall of its budgets."""
@@ -352,6 +366,8 @@ INTERNAL_METHODS = frozenset(
         RaiseNumbers,
         DrainServers,
         ForgetServers,
+        ChooseReplicaCount,
+        SetWindows,
         ReleaseBudgets,
     )
 )

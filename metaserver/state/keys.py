@@ -50,6 +50,8 @@ From cluster version 3 on:
 | 0x9a epoch or 0                 | (bytes,) that this snapshot holds, or all of them   |
 | 0x9b                            | the last ``O`` key that was indexed afterwards, raw |
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |
+| 0xa4                            | nothing: an administrator has set the replica count |
+| 0xa5                            | (server, remaining ms) of each maintenance window   |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
@@ -116,6 +118,9 @@ CHARGE = b"\x99"
 HELD_BYTES = b"\x9a"
 INDEX_CURSOR = b"\x9b"
 ENDING_SNAPSHOTS = b"\x9c"
+
+REPLICA_COUNT_CHOSEN = b"\xa4"
+MAINTENANCE = b"\xa5"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -43,6 +43,8 @@ BACK_REFERENCES = 3
 """Each inode refers back to its names, and usage is counted for each directory and each owner. A
 migration adds these records (``operations/migration.py``). Features that need them begin with its
 end: ``Totals.migrated_index``."""
+CLUSTER_SETTINGS = 3
+"""The cluster's replica count can be changed, and servers can be in maintenance."""
 WRITE_ONLY_FILES = 3
 """A limited client can lock a file that it may write but not read."""
 UNCHANGED_IN_TRASH = 3

@@ -14,6 +14,7 @@ from tidefs.fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunk import ReadChunk
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
+from tidefs.fs.messages.health import NOTICE
 from tidefs.fs.messages.meta import GetLayout, GetStatus
 from tidefs.fs.messages.places import ChunkPlace
 from tidefs.fs.messages.raft import Digest, GetDigest
@@ -93,7 +94,14 @@ class Inspector:
             while True:
                 status = await self._ask_leader(GetStatus())
                 # What was repaired is still told for a while, to people.
-                problems = [one for one in status.problems if not one.endswith(REPAIRED)]
+                # A scenario chooses its replica count on purpose.
+                problems = [
+                    one.sentence()
+                    for one in status.alerts
+                    if one.severity != NOTICE
+                    and one.name != "REPLICA_COUNT_LOW"
+                    and not one.cause.endswith(REPAIRED)
+                ]
                 if not status.chunks_missing_copies and not problems:
                     return
                 said = f"{status.chunks_missing_copies} chunks miss copies; {problems}"

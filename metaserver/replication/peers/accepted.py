@@ -14,6 +14,7 @@ from ....fs.rpc.peer import Peer
 from .addresses import MemberAddresses
 
 MS = 1_000_000
+DUPLICATE_REPORTED_MS = 10_000
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +27,9 @@ class _MemberProcess(msgspec.Struct, eq=False):
     heard_ns: int
     disputed_ns: int = 0
     """When another process first claimed this one's id; 0: none has."""
+    duplicate: str = ""
+    duplicate_ns: int = 0
+    """When ``duplicate``, another process with this id, was last refused."""
 
     def open_peers(self) -> list[Peer]:
         """Its open connections."""
@@ -96,6 +100,15 @@ class AcceptedMembers:
         open_peers = process.open_peers() if process else []
         return open_peers[-1] if open_peers else None
 
+    def duplicates(self) -> list[str]:
+        """A sentence for each member whose id a second process has claimed recently."""
+        since_ns = self._clock.monotonic_ns() - DUPLICATE_REPORTED_MS * MS
+        return [
+            f"two processes have the id of metaserver {_name(server)}; {one.duplicate} is refused"
+            for server, one in self._processes.items()
+            if one.duplicate and one.duplicate_ns > since_ns
+        ]
+
     def _check_not_removed(self, server: int) -> None:
         if self._addresses.was_removed(server):
             raise TideError(
@@ -123,6 +136,7 @@ class AcceptedMembers:
                 Code.BUSY,
                 f"another process of metaserver {name} may still be alive: {open_peers[-1].name}",
             )
+        other.duplicate, other.duplicate_ns = peer.name, now_ns
         raise TideError(
             Code.INVALID,
             f"two processes say that they are metaserver {name}: {open_peers[-1].name} and"

@@ -74,6 +74,7 @@ class Transport:
         self._nursery = nursery
         self._run = int.from_bytes(ports.randomness.bytes(RUN_BYTES)) >> 1
         self._accepted = AcceptedMembers(identity, addresses, ports.clock)
+        self.duplicates = self._accepted.duplicates
         self._links: dict[int, _Link] = {}
         self._once = Once(log)
         self._deliver = deliver

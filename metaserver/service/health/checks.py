@@ -4,12 +4,25 @@ from collections.abc import Callable, Iterable
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
+from . import chunkservers, damage, maintenance, metaservers, replicas, schedules, space
 
 Check = Callable[[Leader], Iterable[Alert]]
 
-CHECKS: tuple[Check, ...] = ()
+CHECKS: tuple[Check, ...] = (
+    metaservers.check,
+    chunkservers.check,
+    replicas.check,
+    damage.check,
+    space.check,
+    schedules.check,
+    maintenance.check,
+)
+
+FOR_LIMITED: dict[Check, Check] = {schedules.check: schedules.check_without_paths}
+"""The substitutes for checks whose findings a machine with limited access must not see."""
 
 
-def alerts(leader: Leader) -> list[Alert]:
-    """The findings of all checks."""
-    return [alert for check in CHECKS for alert in check(leader)]
+def alerts(leader: Leader, *, limited: bool = False) -> list[Alert]:
+    """The findings of all checks. ``limited``: for a machine with limited access."""
+    checks = (FOR_LIMITED.get(check, check) if limited else check for check in CHECKS)
+    return [alert for check in checks for alert in check(leader)]

@@ -6,6 +6,7 @@ from . import (  # noqa: F401
     chunks,
     chunkservers,
     cluster,
+    cluster_settings,
     commit,
     correct,
     create,

@@ -18,6 +18,10 @@ def view(configuration, progress, *, led_since_s=500, ahead_s=()):
     return GroupView(1, configuration, progress, 100_000, led_since_ns, NOW, clocks)
 
 
+def problems(found):
+    return [alert.sentence() for alert in found.alerts()]
+
+
 def member(match=100_000, *, silent_s=0, needs_snapshot=False):
     return Progress(match, match + 1, needs_snapshot, NOW - silent_s * SECOND)
 
@@ -29,17 +33,17 @@ def test_all_is_well():
         "follower",
         "follower",
     ]
-    assert found.problems() == []
+    assert problems(found) == []
 
 
 def test_a_group_of_one_has_no_problems():
-    assert view(group(1), {}).problems() == []
+    assert problems(view(group(1), {})) == []
 
 
 def test_one_of_three_is_down():
     found = view(group(1, 2, 3), {2: member(), 3: member(silent_s=30)})
     assert found.state_of(3) == "down"
-    down, last = found.problems()
+    down, last = problems(found)
     assert "metaserver 0000000000000003 on host3 is down" in down
     assert "30 s" in down
     assert "2 of 3 metaservers are up: if one more goes down" in last
@@ -48,20 +52,20 @@ def test_one_of_three_is_down():
 def test_one_of_five_is_down():
     others = {2: member(), 3: member(), 4: member(), 5: Progress(0, 1, False, 0)}
     found = view(group(1, 2, 3, 4, 5), others)
-    assert len(found.problems()) == 1
-    assert "for 500 s" in found.problems()[0]
+    assert len(problems(found)) == 1
+    assert "for 500 s" in problems(found)[0]
 
 
 def test_a_new_leader_gives_everybody_time():
     silent = Progress(0, 1, False, 0)
     found = view(group(1, 2, 3), {2: silent, 3: silent}, led_since_s=1)
     assert found.state_of(2) == "follower"
-    assert found.problems() == []
+    assert problems(found) == []
 
 
 def test_who_is_behind():
     others = {2: member(100_000 - FAR_BEHIND_ENTRIES - 1), 3: member(0, needs_snapshot=True)}
-    behind, snapshot = view(group(1, 2, 3), others).problems()
+    behind, snapshot = problems(view(group(1, 2, 3), others))
     assert f"{FAR_BEHIND_ENTRIES + 1} entries behind" in behind
     assert "being sent a checkpoint" in snapshot
 
@@ -69,30 +73,30 @@ def test_who_is_behind():
 def test_a_learner_is_told_of():
     found = view(group(1, 2, 3, learners=[9]), {n: member() for n in (2, 3, 9)})
     assert found.state_of(9) == "learner"
-    (sentence,) = found.problems()
+    (sentence,) = problems(found)
     assert "0000000000000009 on host9 has the log and no vote" in sentence
 
 
 def test_whose_clock_is_wrong():
     others = {2: member(), 3: member()}
     found = view(group(1, 2, 3), others, ahead_s={1: 0, 2: 3 * DAY_S, 3: 5})
-    assert found.problems() == [
+    assert problems(found) == [
         "the clock of metaserver 0000000000000002 on host2 is 3 days ahead of the others': set it,"
         " for instance with timedatectl"
     ]
-    (sentence,) = view(group(1, 2, 3), others, ahead_s={1: -7_200, 2: 0, 3: 0}).problems()
+    (sentence,) = problems(view(group(1, 2, 3), others, ahead_s={1: -7_200, 2: 0, 3: 0}))
     assert "0000000000000001 on host1 is 2 hours behind the others': set it" in sentence
 
 
 def test_the_clock_of_who_is_down_is_not_spoken_of():
     others = {2: member(), 3: member(silent_s=30)}
     found = view(group(1, 2, 3), others, ahead_s={1: 0, 2: 0, 3: DAY_S})
-    assert not [sentence for sentence in found.problems() if "clock" in sentence]
+    assert not [sentence for sentence in problems(found) if "clock" in sentence]
 
 
 def test_clocks_without_a_majority():
     others = {2: member(), 3: member()}
-    (sentence,) = view(group(1, 2, 3), others, ahead_s={1: 0, 2: 90}).problems()
+    (sentence,) = problems(view(group(1, 2, 3), others, ahead_s={1: 0, 2: 90}))
     assert sentence.startswith(
         "the clocks of the metaservers are 90 seconds apart, and no majority"
     )

@@ -238,7 +238,7 @@ async def test_a_schedule_that_cannot_run_is_a_problem_until_it_runs(timed):
     assert "does not answer" in done.schedule.problem
     assert "start the chunkservers" in done.schedule.problem
     assert await problems(client) == [
-        f"the snapshot schedule of /a/b cannot run: {done.schedule.problem}"
+        f"the snapshot schedule of /a/b cannot run: {done.schedule.problem.replace('; ', ': ')}"
     ]
     assert await names(client, inode) == [b"hourly-2026-03-01T12Z"]  # nothing has replaced it
     chunkserver.failing.clear()

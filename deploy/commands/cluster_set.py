@@ -1,0 +1,60 @@
+"""``tidefs cluster set``: change the cluster's replica count."""
+
+import sys
+
+import click
+
+from ...fs.limits import REPLICAS_MAX
+from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
+from ..admin.chunkserver_view import ask
+from ..admin.target import Target
+from ..console import count, say
+from ..exits import Exit, Failure
+
+
+@click.command("set", short_help="Set the cluster's replica count: set SOURCE --copies 3")
+@click.argument("source", metavar="SOURCE")
+@click.option(
+    "--copies",
+    "replicas",
+    type=click.IntRange(1, REPLICAS_MAX),
+    required=True,
+    metavar="N",
+    help="The number of replicas of each chunk.",
+)
+@click.option("--yes", is_flag=True, help="Lower the count without asking.")
+def set_(source: str, replicas: int, yes: bool) -> None:
+    """Set the replica count of new volumes, and of all volumes without a count of their own.
+
+    Existing data is re-replicated or trimmed in the background.
+    """
+    target = Target(source)
+    plan = ask(target, SetReplicaCount(replicas, check_only=True))
+    for warning in plan.warnings:
+        say(f"warning: {warning}")
+    if replicas < plan.before:
+        _confirm_lowering(plan, replicas, yes=yes)
+    ask(target, SetReplicaCount(replicas))
+    if replicas == plan.before:
+        click.echo(f"the replica count stays {replicas}")
+        return
+    click.echo(
+        f"the replica count is {replicas} (it was {plan.before}), for new volumes and"
+        f" {count(plan.volumes, 'existing volume')}"
+    )
+    work = "created" if replicas > plan.before else "deleted"
+    click.echo(f"replicas are {work} in the background: see `tidefs status {target.name}`")
+
+
+def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> None:
+    say(
+        f"warning: lowering the count from {plan.before} to {replicas} deletes replicas in"
+        f" {count(plan.volumes, 'volume')}; the failure of {count(replicas, 'disk')} can then lose"
+        " data"
+    )
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise Failure(Exit.USAGE, "nothing was changed: confirm with --yes")
+    if not click.confirm("Lower the replica count?", err=True):
+        raise Failure(Exit.WRONG, "nothing was changed")

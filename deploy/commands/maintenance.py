@@ -1,0 +1,116 @@
+"""``tidefs maintenance``: take servers down for a limited time without re-replication."""
+
+import json
+
+import click
+
+from ...fs.errors import TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
+from ...fs.process.quantities import parse_duration
+from ..admin import maintenance as admin
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import on_one_line, table
+
+HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]
+
+_source = click.argument("source", metavar="SOURCE")
+
+
+def _duration(context: click.Context, parameter: click.Parameter, text: str) -> int:
+    try:
+        duration_ms = parse_duration(text)
+    except TideError as error:
+        raise click.BadParameter(error.detail) from None
+    if not DURATION_MIN_MS <= duration_ms <= DURATION_MAX_MS:
+        raise click.BadParameter("a maintenance window lasts from 1s to 7d")
+    return duration_ms
+
+
+@click.group(
+    "maintenance",
+    help="Take servers down for a limited time, such as a reboot, without re-replication.\n\nHOST"
+    " is a host name or an IP address, and stands for all servers on that machine. SERVER is a name"
+    f" such as chunk-2, an id, or the beginning of an id.\n\nSOURCE is {HELP}.",
+)
+def maintenance() -> None:
+    """The subcommands are below."""
+
+
+@maintenance.command("start", short_help="Put servers in maintenance: start SOURCE HOST --for 30m")
+@_source
+@click.argument("servers", metavar="HOST|SERVER...", nargs=-1, required=True)
+@click.option(
+    "--for",
+    "duration_ms",
+    default="30m",
+    show_default=True,
+    metavar="DURATION",
+    callback=_duration,
+    help="The time limit. Repeat the command to set a new one.",
+)
+@click.option("--force", is_flag=True, help="Start even if data or the majority is unavailable.")
+def start(source: str, servers: tuple[str, ...], duration_ms: int, force: bool) -> None:
+    """Put servers in maintenance, and move the leadership to another metaserver.
+
+    The servers keep running: stop them or reboot their machine afterwards.
+    """
+    target = Target(source)
+    admin.start(target, servers, duration_ms, force=force)
+    _show(target, admin.in_maintenance(target))
+    click.echo(f"these servers can be stopped; afterwards: tidefs maintenance stop {target.name}")
+
+
+@maintenance.command("stop", short_help="End maintenance before its time limit")
+@_source
+@click.argument("servers", metavar="[HOST|SERVER]...", nargs=-1)
+def stop(source: str, servers: tuple[str, ...]) -> None:
+    """End the maintenance of the given servers, or of all servers."""
+    target = Target(source)
+    ended = admin.stop(target, servers)
+    for one in ended:
+        state = "" if one.is_up else "; the server is still down"
+        click.echo(f"the maintenance of {admin.title(target, one)} has ended{state}")
+    if not ended:
+        click.echo(f"{'none of these servers' if servers else 'no server'} is in maintenance")
+
+
+@maintenance.command("list", short_help="Show the servers in maintenance")
+@_source
+@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+def list_(source: str, as_json: bool) -> None:
+    """Show the servers in maintenance, and their remaining time."""
+    target = Target(source)
+    found = admin.in_maintenance(target)
+    if as_json:
+        click.echo(json.dumps({"maintenance": [_fields(target, one) for one in found]}, indent=2))
+    else:
+        _show(target, found)
+
+
+def _fields(target: Target, one: ServerWindow) -> dict[str, str | int]:
+    return {
+        "role": one.role,
+        "name": admin.local_name(target, one),
+        "id": server_name(ServerId(one.server)),
+        "host": one.host,
+        "state": "up" if one.is_up else "down",
+        "remaining_s": _remaining_s(one),
+    }
+
+
+def _remaining_s(one: ServerWindow) -> int:
+    return -(-one.remaining_ms // 1000)
+
+
+def _show(target: Target, found: list[ServerWindow]) -> None:
+    rows = [_row(target, one) for one in found]
+    click.echo("\n".join(table([HEADING, *rows])) if rows else "no server is in maintenance")
+
+
+def _row(target: Target, one: ServerWindow) -> list[str]:
+    *texts, _ = _fields(target, one).values()
+    minutes, seconds = divmod(_remaining_s(one), 60)
+    remaining = f"{minutes // 60}:{minutes % 60:02}:{seconds:02}"
+    return [*(on_one_line(str(text)) or "-" for text in texts), remaining]

@@ -1,0 +1,24 @@
+"""The cluster's replica count, from commands to the leader."""
+
+from .base import Message, Request, method
+
+
+class ReplicaCountSet(Message):
+    """``before``: the previous count. ``volumes``: how many volumes follow the cluster's count.
+    ``warnings``: why the cluster cannot hold the new count well."""
+
+    before: int
+    volumes: int
+    warnings: list[str]
+
+
+@method(0x0C20)
+class SetReplicaCount(Request[ReplicaCountSet]):
+    """Set the replica count of all volumes that have no count of their own.
+
+    ``check_only``: change nothing. INVALID: the count is out of range. IN_USE: there are too few
+    chunkservers. NOT_SUPPORTED: the cluster version is below 3.
+    """
+
+    replicas: int
+    check_only: bool = False

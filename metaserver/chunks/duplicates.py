@@ -1,0 +1,98 @@
+"""Decides which of two chunkserver processes with one id is registered. Pure.
+
+A registered process keeps its id while its connection lives. A machine that lost power closes no
+connection, so a second process is a *duplicate* only if the first is still heard from afterwards.
+Until then the second may be a restart: it is accepted when the old connection has timed out.
+
+A duplicate must not inherit the id when the real server restarts, so it stays refused for the
+*hold time* after the real server went down. A new leader knows no duplicates and may hear the wrong
+process first; the process at the previously recorded place can take the id back for the hold time.
+"""
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.places import ServerPlace
+from .locations import Chunkserver
+
+REFUSALS_MAX = 100
+FORGET_AFTER_NS = 10 * 10**9
+"""A refused process retries at least every few seconds; after this silence it has been stopped."""
+
+log = logging.getLogger(__name__)
+
+
+@dataclass
+class _Refusal:
+    place: ServerPlace
+    first_ns: int
+    last_ns: int
+    is_duplicate: bool = False
+
+
+class Duplicates:
+    """The processes that were refused in this term."""
+
+    def __init__(self, heartbeat_ns: int, hold_ns: int) -> None:
+        self._heartbeat_ns = heartbeat_ns
+        self._hold_ns = hold_ns
+        self._refusals: list[_Refusal] = []
+        self._displaced: dict[int, tuple[ServerPlace, int]] = {}
+        """By server: its previous place, and until when a process at that place has priority."""
+
+    def admit(
+        self,
+        place: ServerPlace,
+        pid: int,
+        known: Chunkserver | None,
+        recorded: ServerPlace | None,
+        now_ns: int,
+    ) -> None:
+        """IN_USE if this process must not register. ``known``: the server with its id in this
+        term. ``recorded``: the place of that id in the state."""
+        self._forget_stopped(now_ns)
+        previous, until_ns = self._displaced.get(place.server, (None, 0))
+        if place == previous and now_ns < until_ns:
+            del self._displaced[place.server]
+        else:
+            if known is not None:
+                self._check(place, pid, known, now_ns)
+            if recorded is not None and recorded != place and now_ns >= until_ns:
+                self._displaced[place.server] = recorded, now_ns + self._hold_ns
+        self._refusals = [one for one in self._refusals if one.place != place]
+
+    def _check(self, place: ServerPlace, pid: int, known: Chunkserver, now_ns: int) -> None:
+        refusal = next((one for one in self._refusals if one.place == place), None)
+        if known.place == place and (known.pid == pid or not known.connected):
+            return
+        is_held = refusal is not None and refusal.is_duplicate
+        if not (known.connected or (is_held and now_ns - known.down_since_ns < self._hold_ns)):
+            return
+        if refusal is None:
+            refusal = _Refusal(place, now_ns, now_ns)
+            self._refusals = [*self._refusals[1 - REFUSALS_MAX :], refusal]
+        refusal.last_ns = now_ns
+        if not refusal.is_duplicate and known.heard_ns > refusal.first_ns + self._heartbeat_ns:
+            refusal.is_duplicate = True
+            log.warning("duplicate id %016x: refusing the process %s", place.server, where(place))
+        raise TideError(
+            Code.IN_USE,
+            f"duplicate id: chunkserver {place.server:016x} is registered {where(known.place)}. If"
+            " this process is a copy, stop it, and give it a new id and an empty data directory."
+            " If it is the same server, it is accepted when the old registration has expired",
+        )
+
+    def _forget_stopped(self, now_ns: int) -> None:
+        self._refusals = [one for one in self._refusals if now_ns - one.last_ns < FORGET_AFTER_NS]
+
+    def found(self, now_ns: int) -> Iterator[ServerPlace]:
+        """The places of the duplicates that still try to register."""
+        self._forget_stopped(now_ns)
+        return (one.place for one in self._refusals if one.is_duplicate)
+
+
+def where(place: ServerPlace) -> str:
+    """``on alpha at tcp:10.0.0.1:7001``."""
+    return f"{f'on {place.host} ' if place.host else ''}at {', '.join(place.addresses)}"

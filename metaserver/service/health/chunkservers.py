@@ -1,0 +1,89 @@
+"""Health of the chunkservers: availability, duplicate ids, clocks and drains."""
+
+from collections.abc import Iterator
+
+from ....fs.messages.health import NOTICE, WARNING, Alert
+from ....fs.messages.hello import CHUNKSERVER
+from ...chunks.duplicates import where
+from ...replication.clocks import OFF_NS, ahead_or_behind
+from .. import draining
+from ..group_status import SET_CLOCK, group_of
+from ..leader import Leader
+from ..server_list import server_title
+
+_SECOND_NS = 10**9
+_START = "start it; if it is gone permanently, run `tidefs chunkserver remove`"
+
+
+def check(leader: Leader) -> Iterator[Alert]:
+    """The findings about the chunkservers."""
+    yield from _availability(leader)
+    yield from _duplicates(leader)
+    yield from _clocks(leader)
+    if why := draining.obstacle(leader, []):
+        yield Alert(
+            "DRAIN_BLOCKED",
+            WARNING,
+            f"chunkservers that are to be emptied cannot be: {why}",
+            "remove that obstacle, or run `tidefs chunkserver drain --undo`",
+        )
+
+
+def down_chunkservers(leader: Leader) -> dict[int, str]:
+    """By id, a sentence about each chunkserver that is down."""
+    servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
+    found = {
+        one.server: f"{server_title(CHUNKSERVER, one.server, one.place.host)} is down since"
+        f" {(now_ns - one.down_since_ns) // _SECOND_NS} s"
+        for one in servers.all()
+        if not one.connected
+    }
+    for record in leader.state.servers():
+        if record.role == CHUNKSERVER and servers.get(record.server) is None:
+            found[record.server] = (
+                f"{server_title(CHUNKSERVER, record.server, record.host)} has not been heard of"
+                " since this metaserver began to lead"
+                f" {(now_ns - leader.began_ns) // _SECOND_NS} s ago"
+            )
+    return found
+
+
+def _availability(leader: Leader) -> Iterator[Alert]:
+    down, planned = down_chunkservers(leader), leader.windows.remaining_ms()
+    for server, cause in down.items():
+        severity, remedy = (NOTICE, "") if server in planned else (WARNING, _START)
+        yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy)
+    wanted = max(leader.state.copies_in(one.root) for one in leader.state.volumes())
+    up = len(leader.chunks.servers.up())
+    can_write = up >= min(wanted, leader.config.replicas_min)
+    if not can_write or up + len(down.keys() & planned) < wanted:
+        yield Alert(
+            "TOO_FEW_CHUNKSERVERS",
+            WARNING,
+            f"{up} chunkservers are up, {wanted} copies are wanted",
+            "start or add chunkservers, or lower the replica count",
+        )
+
+
+def _duplicates(leader: Leader) -> Iterator[Alert]:
+    for place in leader.chunks.duplicates.found(leader.clock.now_ns()):
+        known = leader.chunks.servers.get(place.server)
+        assert known is not None, "a duplicate is refused in favour of a known server"
+        yield Alert(
+            "DUPLICATE_ID",
+            WARNING,
+            f"two processes have the id of {server_title(CHUNKSERVER, place.server, '')}; the one"
+            f" {where(known.place)} is accepted, the one {where(place)} is refused",
+            "stop the copy, and give it a new id and an empty data directory",
+        )
+
+
+def _clocks(leader: Leader) -> Iterator[Alert]:
+    if group_of(leader).clocks_disagree:
+        return  # there is no reference
+    for server in leader.chunks.servers.up():
+        if abs(server.clock_error_ns) > OFF_NS:
+            name = server_title(CHUNKSERVER, server.server, server.place.host)
+            skew = ahead_or_behind(server.clock_error_ns)
+            cause = f"the clock of {name} is {skew} the metaservers'"
+            yield Alert("CLOCK_SKEW", WARNING, cause, SET_CLOCK)

@@ -1,0 +1,35 @@
+"""Health of stored data: the bad blocks that chunkservers have found recently."""
+
+from collections.abc import Iterator
+
+from ....fs.messages.health import WARNING, Alert
+from ....fs.messages.hello import CHUNKSERVER
+from ..incidents import Incident
+from ..leader import Leader
+from ..server_list import server_title
+
+INCIDENTS_TOLD = 20
+"""In the status. One more alert has the number of the others."""
+
+
+def check(leader: Leader) -> Iterator[Alert]:
+    """The findings about bad blocks."""
+    # A chunk that cannot be repaired is read again and again, and its damage met each time.
+    incidents = leader.incidents.recent(leader.clock.now_ns())
+    recent = list({(one.server, one.handle, one.offset): one for one in incidents}.values())
+    causes = [_cause(leader, incident) for incident in recent[:INCIDENTS_TOLD]]
+    if len(recent) > INCIDENTS_TOLD:
+        causes.append(f"{len(recent) - INCIDENTS_TOLD} more bad blocks were found")
+    for cause in causes:
+        yield Alert("BAD_BLOCK", WARNING, cause, "check the disk, and run `tidefs fsck --read`")
+
+
+def _cause(leader: Leader, incident: Incident) -> str:
+    server = leader.chunks.servers.get(incident.server)
+    name = server_title(CHUNKSERVER, incident.server, server.place.host if server else "")
+    what = (
+        f"a bad block on {name}, in chunk {incident.handle:016x} at offset {incident.offset}: it"
+        " does not match its checksum and is not read"
+    )
+    still = server is not None and incident.handle in server.damaged
+    return f"{what}, and there is no good copy yet" if still else f"{what}; it has been replaced"

@@ -1,0 +1,82 @@
+"""Health of the replicas: missing replicas, the replica count, and placement."""
+
+from collections.abc import Iterator
+
+from ....fs.limits import REPLICAS_DEFAULT
+from ....fs.messages.health import ERROR, NOTICE, WARNING, Alert
+from ...state.cluster_settings import is_replica_count_chosen
+from ...state.versions import CLUSTER_SETTINGS
+from ..leader import Leader
+from ..replica_count import followers, machine_count
+from ..server_list import inode_list
+from .chunkservers import down_chunkservers
+
+
+def check(leader: Leader) -> Iterator[Alert]:
+    """The findings about replicas."""
+    yield from _missing(leader)
+    yield from _count(leader)
+    yield from _placement(leader)
+
+
+def _missing(leader: Leader) -> Iterator[Alert]:
+    missing = leader.maintenance.summary
+    if missing.chunks:
+        down = down_chunkservers(leader).keys()
+        is_planned = bool(down) and down <= leader.windows.remaining_ms().keys()
+        yield Alert(
+            "REPLICAS_MISSING",
+            NOTICE if is_planned else WARNING,
+            f"{missing.chunks} chunks have fewer copies than are wanted",
+            ""
+            if is_planned
+            else "wait for re-replication, which needs enough running chunkservers with free space",
+        )
+    if missing.without_any:
+        yield Alert(
+            "CHUNKS_UNAVAILABLE",
+            ERROR,
+            f"{missing.without_any} chunks have no copy on any server that is up",
+            "start the chunkservers that are down",
+        )
+    if missing.lost:
+        yield Alert(
+            "CHUNKS_LOST",
+            ERROR,
+            f"the bytes of {missing.lost} chunks are lost (files with inode"
+            f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
+            " happens when machines lose power before a file is synced",
+            "write these files again, or delete them",
+        )
+
+
+def _count(leader: Leader) -> Iterator[Alert]:
+    state = leader.state
+    replicas, machines = state.totals.replicas, machine_count(state)
+    possible = min(machines, REPLICAS_DEFAULT)
+    if replicas >= possible:
+        return
+    cause = f"the cluster's replica count is {replicas}, although {machines} machines store data"
+    command = f"`tidefs cluster set SOURCE --copies {possible}`"
+    if is_replica_count_chosen(state.tables.kv):
+        severity, cause, remedy = NOTICE, f"{cause}; an administrator chose that count", ""
+    elif state.totals.version < CLUSTER_SETTINGS:
+        severity, remedy = NOTICE, f"upgrade all metaservers, then run {command}"
+    else:
+        severity = WARNING if followers(state) else NOTICE
+        remedy = f"run {command}, or confirm the low count with `--copies {replicas}`"
+    yield Alert("REPLICA_COUNT_LOW", severity, cause, remedy)
+
+
+def _placement(leader: Leader) -> Iterator[Alert]:
+    count = leader.maintenance.moving.on_one_host
+    if not count:
+        return
+    if not leader.config.move_rate:
+        remedy = "configure the metaservers with a `move_rate` above 0"
+    elif leader.chunks.servers.in_maintenance:
+        remedy = "replicas are moved apart when the maintenance has ended"
+    else:
+        remedy = "wait while replicas are moved apart, which needs free space on another host"
+    cause = f"{count:,} chunks have all their replicas on one host, although there are other hosts"
+    yield Alert("REPLICAS_ON_ONE_HOST", WARNING, cause, remedy)

@@ -1,0 +1,41 @@
+"""The bad blocks that chunkservers have reported to this leader."""
+
+from collections import deque
+from itertools import islice
+from typing import NamedTuple
+
+INCIDENTS_REMEMBERED = 100_000
+REPORTED_FOR_NS = 600 * 10**9
+"""How long damage that was repaired is still reported."""
+
+
+class Incident(NamedTuple):
+    """A bad block that a chunkserver has found."""
+
+    at_ns: int
+    handle: int
+    server: int
+    offset: int
+
+
+class IncidentLog:
+    """The last incidents, numbered from 1."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        """That of the last one."""
+        self.reported = 0
+        """The last one that was in the report of a check."""
+        self._incidents: deque[Incident] = deque(maxlen=INCIDENTS_REMEMBERED)
+
+    def note(self, incident: Incident) -> None:
+        self.number += 1
+        self._incidents.append(incident)
+
+    def behind(self, number: int, most: int) -> list[Incident]:
+        """Up to ``most`` of those that follow the one with this number."""
+        start = max(0, len(self._incidents) - max(0, self.number - number))
+        return list(islice(self._incidents, start, start + most))
+
+    def recent(self, now_ns: int) -> list[Incident]:
+        return [i for i in self._incidents if now_ns - i.at_ns < REPORTED_FOR_NS]

@@ -1,0 +1,114 @@
+"""The requests of maintenance mode, and whether the cluster can do without some servers."""
+
+from collections.abc import Iterator
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.maintenance import (
+    DURATION_MAX_MS,
+    DURATION_MIN_MS,
+    ListMaintenance,
+    ServerWindow,
+    StartMaintenance,
+    StopMaintenance,
+    Windows,
+)
+from ..chunks.last_copies import files_only_on
+from ..state.entries import SetWindows
+from ..state.read_requests import Answer
+from .group_status import group_of
+from .leader import Leader
+from .server_list import all_servers, inode_list
+
+
+class MaintenanceMode:
+    """The answers of one leader."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._windows = leader.windows
+        self._deciding = trio.Lock()
+        """Two windows that are safe alone may not be safe together."""
+
+    def list_all(self, request: ListMaintenance) -> Answer:
+        """See the request."""
+        return self._answer([])
+
+    async def start(self, request: StartMaintenance) -> Answer:
+        """See the request."""
+        if not DURATION_MIN_MS <= request.duration_ms <= DURATION_MAX_MS:
+            raise TideError(Code.INVALID, "a maintenance window lasts from 1 second to 7 days")
+        self._leader.state.precheck(SetWindows([]))
+        known = {one.server for one in all_servers(self._leader)}
+        for server in request.servers:
+            if server not in known:
+                raise TideError(Code.NO_ENTRY, f"the cluster has no server {server:016x}")
+        await self._leader.chunks.wait_settled()
+        async with self._deciding:
+            before = set(self._windows.remaining_ms())
+            new = set(request.servers) - before
+            risks = [*self._majority_risks(new, before), *await self._data_risks(new, before)]
+            if risks and not request.force:
+                raise TideError(Code.IN_USE, "; ".join(risks))
+            await self._windows.set(request.servers, request.duration_ms)
+        return self._answer(risks)
+
+    async def stop(self, request: StopMaintenance) -> Answer:
+        """See the request."""
+        await self._windows.set(request.servers, 0)
+        return self._answer([])
+
+    def _majority_risks(self, new: set[int], before: set[int]) -> Iterator[str]:
+        group = group_of(self._leader)
+        absent = new | before
+        for voters in (group.configuration.voters, group.configuration.voters_before):
+            left = sum(one not in absent and not group.is_down(one) for one in voters)
+            if new.intersection(voters) and left <= len(voters) // 2:
+                yield f"{left} of {len(voters)} metaservers would be left, which is no majority"
+
+    async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
+        state, servers = self._leader.state, self._leader.chunks.servers
+        chunkservers = {one.server for one in all_servers(self._leader) if one.role == CHUNKSERVER}
+        if new.isdisjoint(chunkservers):
+            return []
+        absent, risks = (new | before) & chunkservers, []
+        left = sum(one.server not in absent for one in servers.up())
+        wanted = max(state.copies_in(volume.root) for volume in state.volumes())
+        needed = min(wanted, self._leader.config.replicas_min)
+        if left < needed:
+            risks.append(f"a write needs {needed} chunkservers, and {left} would be left")
+        if files := await files_only_on(state, servers, absent):
+            risks.append(
+                f"{len(files):,} files would have no available replica (inode {inode_list(files)})"
+            )
+        return risks
+
+    def _answer(self, risks: list[str]) -> Answer:
+        remaining_ms = self._windows.remaining_ms()
+        servers = [
+            ServerWindow(
+                one.role,
+                one.server,
+                one.host,
+                one.addresses,
+                one.state != "down",
+                remaining_ms.get(one.server, 0),
+            )
+            for one in all_servers(self._leader)
+        ]
+        return Answer(Windows(servers, self._successor(servers), risks))
+
+    def _successor(self, servers: list[ServerWindow]) -> int:
+        """The available voter with the longest log, if the leader is in maintenance."""
+        group = group_of(self._leader)
+        usable = {
+            one.server
+            for one in servers
+            if one.role == METASERVER and one.is_up and not one.remaining_ms
+        }
+        if group.server in usable:
+            return 0
+        voters = [one for one in group.configuration.voters if one in usable & set(group.progress)]
+        return max(voters, key=lambda one: group.progress[one].match_index, default=0)

@@ -1,0 +1,82 @@
+"""The cluster's replica count: how many replicas the cluster can hold, and setting the count."""
+
+from collections.abc import Iterator
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
+from ...fs.process.quantities import format_size
+from ..state.entries import ChooseReplicaCount
+from ..state.machine import State
+from ..state.read_requests import Answer
+from ..state.records import ServerRecord, VolumeRecord
+from .leader import Leader
+
+
+def followers(state: State) -> list[VolumeRecord]:
+    """The volumes that have no replica count of their own."""
+    return [one for one in state.tables.volumes.all() if not (one.copies or one.removed)]
+
+
+def machine_count(state: State) -> int:
+    """How many machines have chunkservers. Cloned machines often share a host name, so another IP
+    address also counts as another machine."""
+    return len({(one.host, _ip_addresses(one)) for one in _chunkservers(state)})
+
+
+def _ip_addresses(record: ServerRecord) -> frozenset[str]:
+    return frozenset(one.rpartition(":")[0] for one in record.addresses if one.startswith("tcp:"))
+
+
+def _chunkservers(state: State) -> list[ServerRecord]:
+    """Up or down, except those that are being drained."""
+    draining = state.draining()
+    return [
+        one for one in state.servers() if one.role == CHUNKSERVER and one.server not in draining
+    ]
+
+
+async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
+    """See the request."""
+    state, entry = leader.state, ChooseReplicaCount(request.replicas)
+    state.precheck(entry)
+    await leader.chunks.wait_settled()
+    before = state.totals.replicas
+    if request.replicas > before:
+        _check_possible(leader, request.replicas)
+    warnings = list(_warnings(leader, request.replicas))
+    if not request.check_only:
+        await leader.driver.perform(entry)
+    return Answer(ReplicaCountSet(before, len(followers(state)), warnings))
+
+
+def _check_possible(leader: Leader, replicas: int) -> None:
+    known, up = len(_chunkservers(leader.state)), len(leader.chunks.servers.up())
+    if known < replicas:
+        raise TideError(
+            Code.IN_USE,
+            f"{replicas} replicas need {replicas} chunkservers, and the cluster has {known}: add"
+            " chunkservers with `tidefs chunkserver add` or `tidefs invite`",
+        )
+    needed = min(replicas, leader.config.replicas_min)
+    if up < needed:
+        raise TideError(
+            Code.IN_USE,
+            f"a write would need {needed} chunkservers, and {up} are up: start the others first",
+        )
+
+
+def _warnings(leader: Leader, replicas: int) -> Iterator[str]:
+    state, up = leader.state, leader.chunks.servers.staying()
+    if len(up) < replicas:
+        yield f"only {len(up)} chunkservers are up: chunks lack replicas until {replicas} are up"
+    if (machines := machine_count(state)) < replicas:
+        where = "one machine" if machines == 1 else f"{machines} machines"
+        yield f"the chunkservers are on {where}, so replicas of a chunk share a machine"
+    stored_bytes = sum(volume.stored_bytes for volume in followers(state))
+    needed_bytes = stored_bytes * (replicas - state.totals.replicas)
+    if needed_bytes > (free_bytes := sum(server.free_bytes for server in up)):
+        yield (
+            f"the new replicas need {format_size(needed_bytes)}, and the chunkservers have"
+            f" {format_size(free_bytes)} free"
+        )

@@ -1,0 +1,85 @@
+"""All servers of the cluster as the leader knows them, and how messages name them."""
+
+from collections.abc import Sequence
+
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.meta import ServerStatus
+from .group_status import group_of
+from .leader import Leader
+
+INODES_SHOWN = 10
+
+
+def server_title(role: str, server: int, host: str) -> str:
+    """``chunkserver 00000000000000a1 on alpha``."""
+    return f"{role} {server_name(ServerId(server))}" + (f" on {host}" if host else "")
+
+
+def inode_list(inodes: Sequence[int]) -> str:
+    """The first of these inode numbers, for a message."""
+    return ", ".join(map(str, inodes[:INODES_SHOWN])) + ", ..." * (len(inodes) > INODES_SHOWN)
+
+
+def all_servers(leader: Leader) -> list[ServerStatus]:
+    """The metaservers, then the chunkservers, up or down."""
+    return _members(leader) + _servers(leader)
+
+
+def _members(leader: Leader) -> list[ServerStatus]:
+    """The metaservers. Process and disk are known of this one only; the others report theirs."""
+    disk, group = leader.ports.disk.space(), group_of(leader)
+    view = leader.view
+    configuration = group.configuration if view is None else view.configuration()
+    places = {place.server: place for place in configuration.places}
+    found = []
+    for server in group.members():
+        place, own = places.get(server), server == group.server
+        found.append(
+            ServerStatus(
+                role=METASERVER,
+                server=server,
+                host=place.host if place else "",
+                addresses=list(place.addresses) if place else [],
+                pid=view.pid if own and view is not None else 0,
+                state=group.state_of(server),
+                total_bytes=disk.total_bytes if own else 0,
+                free_bytes=disk.free_bytes if own else 0,
+                chunks=0,
+            )
+        )
+    return found
+
+
+def _servers(leader: Leader) -> list[ServerStatus]:
+    known = {server.server for server in leader.chunks.servers.all()}
+    found = [
+        ServerStatus(
+            role=CHUNKSERVER,
+            server=server.server,
+            host=server.place.host,
+            addresses=server.place.addresses,
+            pid=server.pid if server.connected else 0,
+            state="up" if server.connected else "down",
+            total_bytes=server.total_bytes,
+            free_bytes=server.free_bytes,
+            chunks=len(server.replicas),
+        )
+        for server in leader.chunks.servers.all()
+    ]
+    found += [
+        ServerStatus(
+            role=record.role,
+            server=record.server,
+            host=record.host,
+            addresses=record.addresses,
+            pid=0,
+            state="down",
+            total_bytes=0,
+            free_bytes=0,
+            chunks=0,
+        )
+        for record in leader.state.servers()
+        if record.role == CHUNKSERVER and record.server not in known
+    ]
+    return found

@@ -1,0 +1,55 @@
+"""``status``, ``cluster set`` and ``maintenance`` on a cluster of real processes."""
+
+import json
+import os
+import signal
+
+import pytest
+from tidefs.deploy.exits import Exit
+
+pytestmark = pytest.mark.full
+
+
+def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
+    make_cluster, tidefs_command, wait_until
+):
+    cluster = make_cluster(metaservers=3, chunkservers=3, replicas=3, background=True)
+    servers = cluster.healthy()["servers"]
+    leader = next(one for one in servers if one["state"] == "leader")
+
+    def maintenance(command, *words, **options):
+        return tidefs_command("maintenance", command, cluster.folder, *words, **options)
+
+    assert maintenance("start", "nowhere", check=False).returncode == Exit.USAGE
+    assert maintenance("start", "chunk-1", "--for", "8d", check=False).returncode == Exit.USAGE
+    assert "no majority" in maintenance("start", leader["host"], check=False).stderr
+    assert "leads now" in maintenance("start", leader["name"], "chunk-1").stderr
+    listed = json.loads(maintenance("list", "--json").stdout)["maintenance"]
+    assert [one["name"] for one in listed] == [leader["name"], "chunk-1"]
+    for one in servers:
+        if one["name"] in (leader["name"], "chunk-1"):
+            os.kill(one["pid"], signal.SIGKILL)
+
+    def severities():
+        return {one["name"]: one["severity"] for one in cluster.status()["alerts"]}
+
+    wait_until(lambda: {"METASERVER_DOWN", "CHUNKSERVER_DOWN"} <= severities().keys())
+    assert severities()["SERVER_NOT_RUNNING"] == "notice"
+    assert cluster.healthy()
+    assert "has ended; the server is still down" in maintenance("stop").stdout
+    shown = tidefs_command("status", cluster.folder, check=False)
+    assert shown.returncode == Exit.WRONG
+    assert "warning CHUNKSERVER_DOWN: chunk-1 is down" in shown.stdout
+
+
+def test_lowering_the_replica_count_needs_a_confirmation(make_cluster, tidefs_command):
+    cluster = make_cluster(chunkservers=2, replicas=2, background=True)
+
+    def set_count(*words):
+        return tidefs_command("cluster", "set", cluster.folder, "--copies", *words, check=False)
+
+    assert "need 3 chunkservers" in set_count(3).stderr
+    assert "--yes" in set_count(1).stderr
+    assert cluster.healthy()["replicas"] == 2
+    assert "is 1 (it was 2)" in set_count(1, "--yes").stdout
+    assert cluster.healthy()["replicas"] == 1
