@@ -1,4 +1,4 @@
-"""Decides which of two chunkserver processes with one id is registered. Pure.
+"""Decides which of two chunkserver processes with one id is registered.
 
 A registered process keeps its id while its connection lives. A machine that lost power closes no
 connection, so a second process is a *duplicate* only if the first is still heard from afterwards.

@@ -1,15 +1,13 @@
-"""The group of metaservers in GetStatus: the state of each, and its health."""
+"""The group of metaservers in GetStatus: the state of each, and its health. Pure."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from ...fs.messages.health import NOTICE, WARNING, Alert
 from ...fs.messages.raft import Configuration
-from ...fs.ports.clock import elapsed_ns
 from ..raft.contract import Progress
 from ..replication.clocks import OFF_NS, Clocks, ahead_or_behind, how_long
 from ..replication.reconfiguration_plan import name_of
-from .leader import Leader
 
 DOWN_AFTER_NS = 2 * 10**9
 FAR_BEHIND_ENTRIES = 10_000
@@ -130,18 +128,3 @@ class GroupView(NamedTuple):
         behind = self.last_index - progress.match_index
         is_far = progress.heard_ns and behind > FAR_BEHIND_ENTRIES
         return f"is {behind} entries behind the leader" if is_far else ""
-
-
-def group_of(leader: Leader) -> GroupView:
-    """The group as it is now."""
-    core, clock = leader.driver.core, leader.ports.clock
-    return GroupView(
-        server=leader.config.server,
-        configuration=core.configuration,
-        progress=core.progress(),
-        last_index=core.next_index - 1,
-        led_since_ns=leader.began_ns + clock.asleep_ns(),
-        now_ns=elapsed_ns(clock),
-        clocks=leader.driver.group_clock.clocks(core.configuration, leader.config.server),
-        in_maintenance=leader.windows.remaining_ms(),
-    )

@@ -18,9 +18,8 @@ from ...fs.messages.maintenance import (
 from ..chunks.last_copies import files_only_on
 from ..state.entries import SetWindows
 from ..state.read_requests import Answer
-from .group_status import group_of
 from .leader import Leader
-from .server_list import all_servers, inode_list
+from .server_list import all_servers, group_of, inode_list
 
 
 class MaintenanceMode:

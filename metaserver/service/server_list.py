@@ -5,7 +5,8 @@ from collections.abc import Sequence
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.meta import ServerStatus
-from .group_status import group_of
+from ...fs.ports.clock import elapsed_ns
+from .group_status import GroupView
 from .leader import Leader
 
 INODES_SHOWN = 10
@@ -19,6 +20,21 @@ def server_title(role: str, server: int, host: str) -> str:
 def inode_list(inodes: Sequence[int]) -> str:
     """The first of these inode numbers, for a message."""
     return ", ".join(map(str, inodes[:INODES_SHOWN])) + ", ..." * (len(inodes) > INODES_SHOWN)
+
+
+def group_of(leader: Leader) -> GroupView:
+    """The group as it is now."""
+    core, clock = leader.driver.core, leader.ports.clock
+    return GroupView(
+        server=leader.config.server,
+        configuration=core.configuration,
+        progress=core.progress(),
+        last_index=core.next_index - 1,
+        led_since_ns=leader.began_ns + clock.asleep_ns(),
+        now_ns=elapsed_ns(clock),
+        clocks=leader.driver.group_clock.clocks(core.configuration, leader.config.server),
+        in_maintenance=leader.windows.remaining_ms(),
+    )
 
 
 def all_servers(leader: Leader) -> list[ServerStatus]:

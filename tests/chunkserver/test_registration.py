@@ -6,10 +6,10 @@ from tidefs.chunkserver.storage import store as store_module
 from tidefs.chunkserver.storage.inventory import Inventory
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
-from tidefs.fs.messages.chunk import ReadChunk, SetVersion, SyncChunk, WriteChunk
+from tidefs.fs.messages.chunk import Heartbeat, ReadChunk, SetVersion, SyncChunk, WriteChunk
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.rpc.handshake import Identity
-from tidefs.fs.rpc.peer import serve
+from tidefs.fs.rpc.peer import Peer, serve
 
 
 async def test_after_a_broken_connection_it_registers_again_and_reports_everything(open_house):
@@ -97,3 +97,23 @@ async def test_a_server_with_many_chunks_serves_before_it_knows_them_all(open_ho
         await house.metaserver.until(lambda: server.server in house.metaserver.complete)
         assert set(reports[server.server]) == set(range(1, 9))
         assert reports[server.server][8].version == 2
+
+
+async def test_heartbeats_have_the_time_of_day_unless_the_leader_refuses_it(
+    open_house, monkeypatch
+):
+    times, call, plain = [], Peer.call, trio.Event()
+
+    async def as_release_01(peer, request, **options):
+        if isinstance(request, Heartbeat):
+            times.append(request.wall_ns)
+            if request.wall_ns:
+                raise TideError(Code.MALFORMED, "too many fields")
+            plain.set()
+        return await call(peer, request, **options)
+
+    monkeypatch.setattr(Peer, "call", as_release_01)
+    async with open_house(1):
+        await plain.wait()
+    assert times[0] > 0
+    assert not any(times[1:])

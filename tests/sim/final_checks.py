@@ -13,8 +13,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunk import ReadChunk
-from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.messages.health import NOTICE
+from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.messages.meta import GetLayout, GetStatus
 from tidefs.fs.messages.places import ChunkPlace
 from tidefs.fs.messages.raft import Digest, GetDigest

@@ -7,9 +7,9 @@ from ....fs.messages.hello import CHUNKSERVER
 from ...chunks.duplicates import where
 from ...replication.clocks import OFF_NS, ahead_or_behind
 from .. import draining
-from ..group_status import SET_CLOCK, group_of
+from ..group_status import SET_CLOCK
 from ..leader import Leader
-from ..server_list import server_title
+from ..server_list import group_of, server_title
 
 _SECOND_NS = 10**9
 _START = "start it; if it is gone permanently, run `tidefs chunkserver remove`"

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from ....fs.messages.health import WARNING, Alert, from_sentence
-from ..group_status import group_of
 from ..leader import Leader
+from ..server_list import group_of
 
 
 def check(leader: Leader) -> Iterator[Alert]:
