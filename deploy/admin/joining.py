@@ -18,7 +18,7 @@ from ..exits import Exit, Failure, failure_of
 from ..local_cluster import access, data_folders
 from ..local_cluster.cluster import Cluster, free_ports
 from ..local_cluster.cluster_file import compose_joined, write
-from .sources import Source
+from .sources import Source, unwrapped
 
 _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
 
@@ -26,7 +26,7 @@ _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
 def split_token(text: str) -> tuple[Token | None, str]:
     """The token in front of a SOURCE, if there is one, and the SOURCE. Failure(USAGE): a part of
     the token is missing."""
-    found = _WITH_TOKEN.fullmatch(text)
+    found = _WITH_TOKEN.fullmatch(unwrapped(text))
     if found is None:
         return None, text
     try:

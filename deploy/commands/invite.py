@@ -11,7 +11,7 @@ from ..admin.joining import join_servers, split_token
 from ..admin.letting_in import UPGRADE_FIRST, ask, let_in, lost_members, reached_at
 from ..admin.membership_commands import how_to_add
 from ..admin.session import Session
-from ..admin.sources import parse_source
+from ..admin.sources import parse_directory, parse_source
 from ..admin.target import Target
 from ..console import count, say
 from ..exits import Exit, Failure
@@ -60,7 +60,9 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
 
 @click.command()
 @click.argument("source_text", metavar="SOURCE")
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument(
+    "folder", metavar="DIR", callback=lambda context, option, text: parse_directory(text)
+)
 @click.option(
     "--address",
     metavar="HOST",

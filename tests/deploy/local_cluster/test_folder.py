@@ -246,7 +246,7 @@ def test_sources_that_are_addresses(text, addresses):
     assert parse_source(text) == (None, addresses)
 
 
-@pytest.mark.parametrize("text", ["tide", "./host:1", "/a/b", "host", "a b", "..", "a:b"])
+@pytest.mark.parametrize("text", ["tide", "./host:1", "/a/b", "host", "a b", "..", "./a:b"])
 def test_sources_that_are_folders(text):
     source = parse_source(text)
     assert str(source.folder) == text.removeprefix("./")
