@@ -15,6 +15,7 @@ from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_lost
 from ..local_cluster.mount_refs import MountRef
+from ..local_cluster.supervisor_state import crash_loops
 from .group_view import LEADER, GroupView, full_disk
 from .mount_client import connection_of
 from .target import with_names
@@ -209,6 +210,7 @@ def add_local(
         _judge(report, cluster, member, server)
         members.append(server)
     report.servers = [*members, *known.values()]
+    report.problems += [alert.sentence() for alert in crash_loops(cluster.folder)]
     report.problems = [with_names(cluster, problem) for problem in report.problems]
     report.notes = [with_names(cluster, note) for note in report.notes]
     report.alerts = [

@@ -9,6 +9,7 @@ from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
 from ..local_cluster.folder import locked
 from ..local_cluster.mount_refs import clear_keep_running, live_refs
+from ..local_cluster.supervisor_state import supervisor_of
 
 
 @click.command()
@@ -33,3 +34,8 @@ def down(folder: Path, force: bool) -> None:
         stopped = cluster.stop(say, kill=force)
         clear_keep_running(cluster.folder)
     click.echo(f"stopped {', '.join(stopped)}" if stopped else "nothing was running")
+    if supervisor := supervisor_of(cluster.folder):
+        click.echo(
+            f"the supervisor (pid {supervisor.pid}) is idle until `tidefs up {cluster.folder}`;"
+            " SIGTERM or `systemctl stop` ends it"
+        )

@@ -1,12 +1,14 @@
-"""``tidefs install-helpers``: links in /sbin, where mount(8) and umount(8) look for helpers."""
+"""``tidefs install-helpers``: links in /sbin for mount(8) and umount(8), or a systemd service."""
 
 import sysconfig
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from ..exits import Exit, Failure
 from ..local_cluster.folder import os_failures
+from ..local_cluster.systemd_service import UNIT_DIRECTORY, install_service, remove_service
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
 
@@ -28,14 +30,45 @@ umount(8) uses that name."""
     show_default=True,
     help="The folder in which mount(8) looks for helpers.",
 )
-@click.option("--undo", is_flag=True, help="Remove the links.")
-def install_helpers(folder: Path, undo: bool) -> None:
-    """Make TideFS known to mount(8), umount(8) and /etc/fstab.
+@click.option(
+    "--systemd",
+    "cluster",
+    metavar="DIR",
+    type=click.Path(path_type=Path),
+    help="Instead of the links, write a systemd service that supervises the servers in DIR.",
+)
+@click.option(
+    "--unit-directory",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    help=f"With --systemd: the directory for the unit file (default: {UNIT_DIRECTORY}).",
+)
+@click.option("--undo", is_flag=True, help="Remove the links; with --systemd, the service.")
+@click.pass_context
+def install_helpers(
+    context: click.Context,
+    folder: Path,
+    cluster: Path | None,
+    unit_directory: Path | None,
+    undo: bool,
+) -> None:
+    """Make TideFS known to mount(8), umount(8) and /etc/fstab, or to systemd.
 
     This creates links in /sbin to programs of TideFS, and needs root. Then `mount -t tidefs SOURCE
     MOUNTPOINT` works, and `umount MOUNTPOINT` waits until everything is written to the servers.
     Existing files of other programs are not changed.
     """
+    if cluster is None:
+        if unit_directory is not None:
+            raise click.UsageError("--unit-directory needs --systemd DIR")
+        _change_links(folder, undo=undo)
+        return
+    if context.get_parameter_source("folder") is not ParameterSource.DEFAULT:
+        raise click.UsageError("--folder is for the links; with --systemd use --unit-directory")
+    change = remove_service if undo else install_service
+    click.echo("\n".join(change(cluster, unit_directory or UNIT_DIRECTORY)))
+
+
+def _change_links(folder: Path, *, undo: bool) -> None:
     programs = Path(sysconfig.get_path("scripts"))
     for name, program in LINKS.items():
         _check_ours(folder / name, program)

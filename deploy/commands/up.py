@@ -1,14 +1,18 @@
 """``tidefs up``: start a cluster on this machine, or the servers of it that do not run."""
 
-from pathlib import Path
+from contextlib import suppress
 
 import click
 
+from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..admin.group_view import GroupView
 from ..admin.overview import several_machines
-from ..admin.rpc_client import run_with_client
+from ..admin.rpc_client import RpcClient, run_with_client
+from ..admin.sources import parse_directory
+from ..admin.supervision import supervise, waiting_for
 from ..admin.target import observer_of, way_to
 from ..console import count, say
 from ..exits import Exit, Failure
@@ -16,13 +20,15 @@ from ..local_cluster.access import check_own_address, close
 from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
 from ..local_cluster.cluster_file import Shape, check_shape
 from ..local_cluster.folder import is_cluster, locked
-from ..local_cluster.mount_refs import keep_running
+from ..local_cluster.mount_refs import keep_running, keeps_running
+from ..local_cluster.supervisor import SupervisorLock
 
 CHUNKSERVERS_DEFAULT = 3
+QUIET_WAIT_MS = 2_000
 
 
 @click.command()
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR")
 @click.option(
     "--metaservers",
     type=int,
@@ -49,14 +55,23 @@ CHUNKSERVERS_DEFAULT = 3
     help="The address of this machine for others. The cluster then has a certificate authority, and"
     " only machines that `tidefs access add` has let in can use its ports.",
 )
+@click.option(
+    "--foreground",
+    is_flag=True,
+    help="Supervise the servers of this machine: restart them when they crash, and stop them at"
+    " SIGTERM. `tidefs install-helpers --systemd DIR` writes a service that runs this.",
+)
+@click.option("--no-create", is_flag=True, help="Fail if DIR contains no cluster.")
 @click.pass_context
 def up(
     context: click.Context,
-    folder: Path,
+    directory: str,
     metaservers: int | None,
     chunkservers: int | None,
     replicas: int | None,
     address: str,
+    foreground: bool,
+    no_create: bool,
 ) -> None:
     """Start a cluster on this machine. All its data is in the folder DIR.
 
@@ -64,6 +79,9 @@ def up(
     run are started. The cluster runs until `tidefs down DIR`. Use DIR as the SOURCE of `tidefs
     mount`, `tidefs status` and other commands.
     """
+    folder = parse_directory(directory)
+    if no_create and not is_cluster(folder):
+        raise Failure(Exit.FOREIGN, f"there is no cluster in {folder}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(folder):
         check_shape(_shape(*wanted))
@@ -88,8 +106,13 @@ def up(
                 f"the cluster in {folder} was made without this address: `tidefs access enable"
                 f" {folder} --address {address}` changes that",
             )
-        keep_running(folder)
-        started = cluster.start(say)
+        lock = context.with_resource(SupervisorLock(folder)) if foreground else None
+        if not keeps_running(folder):  # a full disk must not prevent a restart
+            keep_running(folder)
+        started = Started([], {}) if foreground else cluster.start(say)
+    if lock is not None:
+        supervise(cluster, lock)
+        return
     _tell(cluster, started)
     context.exit(Exit.PARTLY if started.failures else Exit.OK)
 
@@ -141,11 +164,11 @@ def _tell(cluster: Cluster, started: Started) -> None:
     click.echo(f"{cluster.folder}: {several_machines(cluster) or what}")
     names = started.names
     click.echo(f"started {', '.join(names)}" if names else "everything was running already")
+    for trouble in started.failures.values():
+        say(f"tidefs: {trouble.message}")
     leader = _leader(cluster)
     if len(metaservers) > 1:
         click.echo(leader)
-    for trouble in started.failures.values():
-        say(f"tidefs: {trouble.message}")
     for member in metaservers:
         if member.joining:
             say(cluster.joining_message(member))
@@ -157,11 +180,29 @@ def _tell(cluster: Cluster, started: Started) -> None:
 
 def _leader(cluster: Cluster) -> str:
     """The leader, as soon as there is one and the files can be used."""
-    leader = run_with_client(
-        way_to(cluster), lambda client: observer_of(cluster, client).wait_leader()
-    ).leader
+    leader = run_with_client(way_to(cluster), lambda client: _wait_leader(cluster, client)).leader
     assert leader is not None, "wait_leader returns when there is one"
     assert leader.status is not None
     names = {member.server: member.name for member in cluster.file.of(METASERVER)}
     name = names.get(leader.server) or server_name(ServerId(leader.server))
     return f"{name} leads (term {leader.status.term})"
+
+
+async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
+    """Wait for a leader, and say what is missing. TideError: there is none in time."""
+    observer = observer_of(cluster, client)
+    with suppress(TideError):
+        return await observer.wait_leader(QUIET_WAIT_MS)
+    view = await observer.observe()
+    if view.leader is None:
+        say(f"{waiting_for(view)} ...")
+    try:
+        return await observer.wait_leader()
+    except TideError as error:
+        if view.refuses():
+            raise
+        raise TideError(
+            error.code,
+            f"{error.detail}. The servers of this machine keep running, and the cluster works as"
+            " soon as a majority of its metaservers runs: use `tidefs up` on the other machines",
+        ) from None

@@ -27,6 +27,7 @@ from .processes import (
     Spawned,
     is_server_process,
     pid_of_server,
+    remove_pid_file,
     spawn_server,
     stop_processes,
     wait_ready,
@@ -163,10 +164,17 @@ class Cluster:
         ]
         if missing:
             self._check_address()
-        failures = self._cannot_start(missing)
+        failures = self.cannot_start(missing)
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
+        failures |= wait_ready(self.launch(missing), say)
+        names = [member.name for member in missing if member.name not in failures]
+        self._check_majority(failures, [*running, *names])
+        return Started(names, failures)
+
+    def launch(self, missing: list[Member]) -> list[Spawned]:
+        """Start the processes of members that do not run, without waiting for them."""
         self._make_socket_folder()
         if self.file.secured:
             access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
@@ -179,12 +187,9 @@ class Cluster:
                 access.identify(self.folder, self.file.cluster, member)
             write_safely(own_folder / "config.toml", self._config(member))
             starting.append(spawn_server(member.role, member.name, own_folder))
-        failures |= wait_ready(starting, say)
-        names = [member.name for member in missing if member.name not in failures]
-        self._check_majority(failures, [*running, *names])
-        return Started(names, failures)
+        return starting
 
-    def _cannot_start(self, missing: list[Member]) -> dict[str, Failure]:
+    def cannot_start(self, missing: list[Member]) -> dict[str, Failure]:
         """The members that would fail to start, with the reason, by name."""
         found = {}
         for member in missing:
@@ -267,8 +272,8 @@ class Cluster:
                 pid, roles[name], self.folder_of(name)
             ),
         )
-        for name in running:
-            (self.folder_of(name) / "pid").unlink(missing_ok=True)
+        for name in roles if only is None else only:  # also crashed ones: see supervisor.py
+            remove_pid_file(self.folder_of(name))
         if only is None:
             self._remove_short_folder()
         return list(running)

@@ -5,6 +5,8 @@
     DIR/cluster.toml        the members and settings, see cluster_file.py
     DIR/lock                locked (flock) while a command starts or stops servers
     DIR/lock.members        locked (flock) while a command changes the group of metaservers
+    DIR/lock.supervisor     locked (flock) by `tidefs up --foreground`, see supervisor.py
+    DIR/supervisor.json     its process id and the servers that fail, see supervisor_state.py
     DIR/meta-1/             a member: config.toml, data/, log, pid, ready
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members
@@ -105,6 +107,22 @@ def locked(folder: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
             say(f"waiting for another tidefs command on {folder} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
+    finally:
+        os.close(lock)
+
+
+@contextmanager
+def locked_if_free(folder: Path, file: str) -> Iterator[bool]:
+    """Like ``locked``, without waiting; yields whether this process has the lock."""
+    with os_failures(folder):
+        lock = os.open(folder / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_locked = True
+        except BlockingIOError:
+            is_locked = False
+        yield is_locked
     finally:
         os.close(lock)
 

@@ -10,19 +10,21 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from ...fs import linux
 from ...fs.ports.clock import RealClock
 from ..exits import Exit, Failure
-from .folder import Say, os_failures
+from .folder import CLUSTER_FILE, Say, os_failures
 
 START_TIMEOUT_MS = 60_000
 STOP_TIMEOUT_MS = 60_000
 SAY_AFTER_MS = 2_000
 POLL_MS = 20
+EXEC_TIMEOUT_MS = 1_000
+LOG_TAIL_BYTES = 64 << 10
 
 _clock = RealClock()
 _spawned: list[subprocess.Popen[bytes]] = []
@@ -57,7 +59,7 @@ def spawn(
             start_new_session=True,
             pass_fds=tuple(keep),
         )
-    _spawned.append(process)
+    _spawned[:] = [*(one for one in _spawned if one.poll() is None), process]
     return process
 
 
@@ -70,6 +72,12 @@ def spawn_server(role: str, name: str, folder: Path) -> Spawned:
     process = spawn([role, "--config", str(config)], folder, log)
     with os_failures(folder):
         (folder / "pid").write_text(f"{process.pid}\n")
+    # Popen returns during execve(2), possibly before /proc shows the new command line.
+    began = now_ns()
+    while process.poll() is None and elapsed_ms(began) < EXEC_TIMEOUT_MS:
+        if is_server_process(process.pid, role, folder):
+            break
+        wait_for_end([process.pid], 1)
     return Spawned(name, process, ready, log, log_start_bytes)
 
 
@@ -82,6 +90,41 @@ def pid_of_server(role: str, folder: Path) -> int | None:
     except OSError as error:
         raise Failure(Exit.LACKING, f"{error.filename}: {error.strerror}") from None
     return pid if is_server_process(pid, role, folder) else None
+
+
+def has_pid_file(folder: Path) -> bool:
+    """Whether the server in ``folder`` was started, and no command has stopped it since."""
+    return (folder / "pid").exists()
+
+
+def remove_pid_file(folder: Path) -> None:
+    """Record that the server in ``folder`` was stopped on purpose."""
+    with os_failures(folder), suppress(FileNotFoundError, NotADirectoryError):
+        (folder / "pid").unlink()
+
+
+def adopt_server(role: str, folder: Path) -> int | None:
+    """Find a server whose starter was killed before it wrote the process id, and write that.
+
+    Failure(BUSY) when the process still runs in a directory that was moved or removed: a second
+    process would have the same server id.
+    """
+    for pid in pids_serving(role, folder / "config.toml"):
+        try:
+            if os.getsid(pid) != pid or Path(f"/proc/{pid}").stat().st_uid != os.geteuid():
+                continue  # a child of a server, or a process of another user
+        except (ProcessLookupError, FileNotFoundError):
+            continue
+        if not is_server_process(pid, role, folder):
+            raise Failure(
+                Exit.BUSY,
+                f"process {pid} still runs in a directory that was moved or removed from {folder}:"
+                f" end it with `kill {pid}`",
+            )
+        with os_failures(folder):
+            (folder / "pid").write_text(f"{pid}\n")
+        return pid
+    return None
 
 
 def is_server_process(pid: int, role: str, folder: Path) -> bool:
@@ -169,14 +212,29 @@ def exit_code_of(returncode: int) -> Exit:
 
 def _reason(one: Spawned) -> str:
     """The last line of its log since its start."""
-    return f"{last_log_line(one.log, one.log_start_bytes)}; its log is {one.log}"
+    directory = one.log.parent
+    # config.toml is generated, so an error in it must be corrected in cluster.toml.
+    line = last_log_line(one.log, one.log_start_bytes).replace(
+        str(directory / "config.toml"), str(directory.parent / CLUSTER_FILE)
+    )
+    return f"{line}; its log is {one.log}"
+
+
+def cause_of_end(folder: Path, child: Spawned | None) -> str:
+    """Why the server in ``folder`` has ended. Only its parent, which has ``child``, can know."""
+    code = None if child is None else child.process.poll()
+    if child is None or code is None:
+        return f"the process has ended; its log is {folder / 'log'}"
+    if code < 0:
+        return f"signal {-code}, {signal.strsignal(-code)}; its log is {child.log}"
+    return f"exit code {code}: {_reason(child)}"
 
 
 def last_log_line(log: Path, start_bytes: int) -> str:
     """The last line that was written behind ``start_bytes``."""
     try:
         with log.open("rb") as file:
-            file.seek(start_bytes)
+            file.seek(max(start_bytes, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").splitlines()
     except OSError as error:
         return f"its log cannot be read ({error.strerror})"

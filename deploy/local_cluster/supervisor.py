@@ -1,0 +1,305 @@
+"""The supervisor of a cluster directory: restarts the servers of this machine when they crash.
+
+The directory alone says which servers should run, so that commands need not talk to the supervisor,
+and a new supervisor continues where a killed one ended:
+
+- While ``keep`` exists (between `tidefs up` and `tidefs down`), each member of ``cluster.toml``.
+- Otherwise each member with a ``pid`` file, such as the servers that a mount has started.
+
+A command holds the lock of the directory as long as it needs a server stopped, and the supervisor
+decides only under that lock. A deliberate stop removes the ``pid`` file; a crash leaves it.
+"""
+
+import math
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from ...client.mount.status_file import began
+from ...fs.errors import TideError
+from ...fs.messages.hello import METASERVER
+from ...fs.ports.clock import Clock
+from ..exits import Exit, Failure
+from . import data_folders
+from .cluster import Cluster, open_cluster
+from .cluster_file import Member
+from .folder import LOCK_FILE, Say, locked, locked_if_free, os_failures
+from .mount_refs import clear_keep_running, keeps_running
+from .processes import START_TIMEOUT_MS, Spawned, adopt_server, cause_of_end, has_pid_file
+from .supervisor_state import (
+    Failures,
+    SupervisorState,
+    last_state,
+    remove_state,
+    supervisor_of,
+    write_state,
+)
+
+SUPERVISOR_LOCK_FILE = "lock.supervisor"
+BACKOFF_MIN_MS = 250
+BACKOFF_MAX_MS = 30_000
+STABLE_MS = 60_000
+"""After a server has been ready for this long, its earlier failures are forgotten."""
+CHECK_MS = 500
+CHECK_STARTING_MS = 50
+
+
+def backoff_ms(failures: int) -> int:
+    """The delay before the next start, after this many consecutive failures."""
+    doublings = min(failures - 1, BACKOFF_MAX_MS.bit_length())
+    return min(BACKOFF_MIN_MS << doublings, BACKOFF_MAX_MS)
+
+
+@dataclass
+class _Server:
+    """What the supervisor remembers of one member. Times are monotonic."""
+
+    pid: int = 0
+    """The process that ran at the last check; 0: none."""
+    child: Spawned | None = None
+    """That process, if this supervisor has started it."""
+    started_ms: int = 0
+    ready_ms: int | None = None
+    failures: Failures | None = None
+    retry_ms: int = 0
+    has_settled: bool = False
+    """The server has been ready, or has failed, at least once."""
+
+
+class Supervisor:
+    """Supervises the members of one directory. ``check`` never waits for a server or a command."""
+
+    def __init__(self, cluster: Cluster, clock: Clock, say: Say) -> None:
+        self.cluster = cluster
+        self._directory = cluster.folder
+        self._clock = clock
+        self._say = say
+        self._servers: dict[int, _Server] = {}
+        """By server id: a replacement has the name of its predecessor, but not its failures."""
+        self._errors: dict[str, str] = {}
+        self._written: SupervisorState | None = None
+        self._is_paused = False
+        earlier = last_state(self._directory)
+        if earlier is not None:
+            for member in cluster.file.members:
+                self._server(member).failures = earlier.failures.get(member.name)
+
+    def check(self) -> None:
+        """Adopt running servers, and start those that should run and whose backoff is over."""
+        with self._tolerating("the configuration cannot be read"):
+            self.cluster = open_cluster(self._directory)
+        with self._tolerating("servers cannot be checked"):
+            if self._observe():
+                with locked_if_free(self._directory, LOCK_FILE) as is_locked:
+                    if is_locked:
+                        self._restart_missing()
+        with self._tolerating("`tidefs status` cannot show crash loops"):
+            self._publish()
+
+    def stop(self) -> list[str]:
+        """Stop all servers, as `tidefs down --force` does; returns their names."""
+        with locked(self._directory, self._say):
+            with self._tolerating("the configuration cannot be read"):
+                self.cluster = open_cluster(self._directory)
+            stopped = self.cluster.stop(self._say, kill=True)
+            clear_keep_running(self._directory)
+        remove_state(self._directory)
+        return stopped
+
+    @property
+    def pids(self) -> list[int]:
+        """The running servers. The end of one calls for a check."""
+        return [one.pid for one in self._servers.values() if one.pid and began(one.pid) is not None]
+
+    @property
+    def next_check_ms(self) -> int:
+        """The time until the next check."""
+        is_starting = any(one.pid and one.ready_ms is None for one in self._servers.values())
+        return CHECK_STARTING_MS if is_starting else CHECK_MS
+
+    @property
+    def has_started(self) -> bool:
+        """Whether each server has become ready or has failed."""
+        members = self.cluster.file.members
+        return self._is_paused or all(self._server(member).has_settled for member in members)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether `tidefs down` has stopped the servers."""
+        return self._is_paused and not self.pids
+
+    def summary(self) -> str:
+        """The state of the servers in a few words."""
+        if self.is_idle:
+            return f"stopped by `tidefs down`; `tidefs up {self._directory}` starts the servers"
+        servers = {member.name: self._server(member) for member in self.cluster.file.members}
+        ready = sum(one.ready_ms is not None for one in servers.values())
+        failing = [name for name, one in servers.items() if one.failures and one.ready_ms is None]
+        words = f"{ready} of {len(servers)} local servers run"
+        return f"{words}; restarting {', '.join(failing)}" if failing else words
+
+    def _server(self, member: Member) -> _Server:
+        return self._servers.setdefault(member.server, _Server())
+
+    def _now_ms(self) -> int:
+        return self._clock.monotonic_ns() // 1_000_000
+
+    # --- running servers ---------------------------------------------------------------------
+
+    def _observe(self) -> bool:
+        """Note which servers run; returns whether another member needs a decision."""
+        members = self.cluster.file.members
+        for server in self._servers.values():
+            if server.child is not None:
+                server.child.process.poll()  # reaps it
+        self._servers = {member.server: self._server(member) for member in members}
+        self._is_paused = not keeps_running(self._directory)
+        running = self.cluster.running()
+        for member in members:
+            if member.name in running:
+                self._note_running(member, running[member.name])
+        missing = [member for member in members if member.name not in running]
+        return any(self._server(member).pid or self._is_due(member) for member in missing)
+
+    def _note_running(self, member: Member, pid: int) -> None:
+        server, now_ms = self._server(member), self._now_ms()
+        if server.pid != pid:
+            self._say(f"adopted {member.name} (pid {pid})")
+            server.pid, server.child, server.started_ms, server.ready_ms = pid, None, now_ms, None
+        if server.ready_ms is None and (self.cluster.member_folder(member) / "ready").exists():
+            server.ready_ms = now_ms
+        if server.ready_ms is not None or now_ms - server.started_ms > START_TIMEOUT_MS:
+            server.has_settled = True
+        if server.ready_ms is not None and now_ms - server.ready_ms >= STABLE_MS:
+            server.failures = None
+
+    # --- missing servers ---------------------------------------------------------------------
+
+    def _should_run(self, member: Member) -> bool:
+        return not self._is_paused or has_pid_file(self.cluster.member_folder(member))
+
+    def _is_due(self, member: Member) -> bool:
+        return self._should_run(member) and self._now_ms() >= self._server(member).retry_ms
+
+    def _restart_missing(self) -> None:
+        """The directory is locked. A command may have changed it since the last look."""
+        with self._tolerating("the configuration cannot be read"):
+            self.cluster = open_cluster(self._directory)
+        self._observe()
+        running = self.cluster.running()
+        for member in self.cluster.file.members:
+            server = self._server(member)
+            is_alive = server.child is not None and server.child.process.poll() is None
+            if member.name in running or is_alive:  # /proc drops a process before its exit
+                continue
+            if server.pid:
+                self._note_end(member)
+            if not self._should_run(member):
+                server.failures, server.retry_ms = None, 0
+            elif self._is_due(member):
+                self._start(member)
+
+    def _note_end(self, member: Member) -> None:
+        server, directory = self._server(member), self.cluster.member_folder(member)
+        child = server.child
+        server.pid, server.child, server.ready_ms = 0, None, None
+        if has_pid_file(directory):
+            self._note_failure(member, cause_of_end(directory, child))
+        else:
+            self._say(f"{member.name} was stopped by a command")
+            server.failures, server.retry_ms = None, 0
+
+    def _start(self, member: Member) -> None:
+        cluster, server = self.cluster, self._server(member)
+        try:
+            data_folders.move_into_place(self._directory, cluster.file.of(METASERVER))
+            if pid := adopt_server(member.role, cluster.member_folder(member)):
+                self._note_running(member, pid)
+                return
+            for failure in cluster.cannot_start([member]).values():
+                raise failure
+            [server.child] = cluster.launch([member])
+        except (Failure, TideError, OSError) as error:
+            self._note_failure(member, str(error))
+        else:
+            server.pid, server.started_ms = server.child.process.pid, self._now_ms()
+            self._say(f"started {member.name} (pid {server.pid})")
+
+    def _note_failure(self, member: Member, cause: str) -> None:
+        server = self._server(member)
+        count = 1 + (0 if server.failures is None else server.failures.count)
+        server.failures, server.has_settled = Failures(count, cause), True
+        server.retry_ms = self._now_ms() + backoff_ms(count)
+        delay_s = math.ceil(backoff_ms(count) / 1000)
+        self._say(f"{member.name} has failed, next start within {delay_s} s: {cause}")
+
+    # --- reporting ---------------------------------------------------------------------------
+
+    def _publish(self) -> None:
+        failures = {
+            member.name: failures
+            for member in self.cluster.file.members
+            if (failures := self._server(member).failures) and self._should_run(member)
+        }
+        state = SupervisorState(os.getpid(), began(os.getpid()) or 0, failures)
+        if state != self._written:
+            write_state(self._directory, state)
+            self._written = state
+
+    @contextmanager
+    def _tolerating(self, consequence: str) -> Iterator[None]:
+        """Report an error once and continue: a typo or a full disk must not end supervision."""
+        try:
+            yield
+        except (Failure, OSError) as error:
+            if self._errors.get(consequence) != str(error):
+                self._errors[consequence] = str(error)
+                self._say(f"{consequence}: {error}")
+        else:
+            self._errors.pop(consequence, None)
+
+
+class SupervisorLock:
+    """A context in which this process is the only supervisor of a directory; Failure(BUSY)."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._stack = ExitStack()
+        self._path = directory / SUPERVISOR_LOCK_FILE
+        self._file: os.stat_result | None = None
+
+    def __enter__(self) -> "SupervisorLock":
+        with ExitStack() as stack:
+            if not stack.enter_context(locked_if_free(self._directory, SUPERVISOR_LOCK_FILE)):
+                other = supervisor_of(self._directory)
+                raise Failure(
+                    Exit.BUSY,
+                    f"{self._directory} has a supervisor already"
+                    + ("" if other is None else f" (pid {other.pid})")
+                    + f": stop that one first, or use `tidefs up {self._directory}`",
+                )
+            with os_failures(self._directory):
+                self._file = self._path.stat()
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._stack.close()
+
+    def check_held(self) -> None:
+        """Failure(FOREIGN) when the directory was moved, removed or replaced."""
+        assert self._file is not None, "the lock is held"
+        try:
+            if os.path.samestat(self._file, self._path.stat()):
+                return
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except OSError:
+            return  # a failing disk, which the checks report
+        raise Failure(
+            Exit.FOREIGN,
+            f"{self._directory} was moved or removed, so supervision ends; running servers are not"
+            " stopped",
+        )

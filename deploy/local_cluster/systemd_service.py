@@ -1,0 +1,91 @@
+"""Install and remove the systemd service of a cluster directory. systemctl(1) is left to the
+administrator, so that nothing starts or stops unasked."""
+
+import grp
+import pwd
+import shlex
+import sys
+from pathlib import Path
+
+from ..exits import Exit, Failure
+from .cluster import open_cluster, resolved
+from .folder import CLUSTER_FILE, os_failures, write_safely
+from .systemd_unit import MARKER, can_execute, unit_name, unit_text
+
+UNIT_DIRECTORY = Path("/etc/systemd/system")
+
+
+def install_service(directory: Path, unit_directory: Path) -> list[str]:
+    """Write the unit; returns what to tell the administrator."""
+    directory = open_cluster(directory).folder
+    path = unit_directory / unit_name(directory)
+    _check_ours(path)
+    if not can_execute(sys.executable):
+        raise Failure(
+            Exit.LACKING,
+            f"systemd cannot run {sys.executable!r}: install TideFS in a path without quotes,"
+            " backslashes and control characters",
+        )
+    user, group = _owner(directory)
+    try:
+        write_safely(path, unit_text(directory, sys.executable, user, group))
+    except Failure as failure:
+        raise Failure(
+            Exit.LACKING,
+            f"{path} cannot be written ({failure.message}): run this command as root, or give"
+            " another --unit-directory",
+        ) from None
+    return [
+        f"wrote {path}; the servers will run as user {user}",
+        "start it now and at each boot:"
+        f"  systemctl daemon-reload && systemctl enable --now {shlex.quote(path.name)}",
+    ]
+
+
+def remove_service(directory: Path, unit_directory: Path) -> list[str]:
+    """Remove the unit and the links that enable it, even if the cluster is gone."""
+    path = unit_directory / unit_name(resolved(directory))
+    if not _check_ours(path):
+        return [f"{path} does not exist: nothing to remove"]
+    with os_failures(unit_directory):
+        links = [one / path.name for one in sorted(unit_directory.glob("*.wants"))]
+        removed = [*filter(Path.is_symlink, links), path]
+        for one in removed:
+            one.unlink()
+    return [
+        *(f"removed {one}" for one in removed),
+        f"if it runs, stop it:  systemctl stop {shlex.quote(path.name)}; systemctl daemon-reload",
+    ]
+
+
+def _check_ours(path: Path) -> bool:
+    """Whether the unit exists. Failure(BUSY): somebody else has written or masked it."""
+    with os_failures(path.parent):
+        if not path.is_symlink() and not path.exists():
+            return False
+        if path.is_symlink() or not path.read_bytes().startswith(MARKER.encode()):
+            raise Failure(Exit.BUSY, f"{path} was not created by TideFS: move it away")
+    return True
+
+
+def _owner(directory: Path) -> tuple[str, str]:
+    """The user and the group that have created the cluster, and so own its files."""
+    with os_failures(directory):
+        found = (directory / CLUSTER_FILE).stat()
+        uid = directory.stat().st_uid
+    # An editor under sudo may have given cluster.toml to root. Root must not run the configuration
+    # of a directory that another user can change.
+    uid = uid or found.st_uid
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:
+        raise Failure(
+            Exit.LACKING,
+            f"{directory} belongs to user {uid}, who has no account: create one with"
+            f" `useradd --system --uid {uid} NAME`",
+        ) from None
+    gid = found.st_gid if found.st_uid == uid else account.pw_gid
+    try:
+        return account.pw_name, grp.getgrgid(gid).gr_name
+    except KeyError:
+        return account.pw_name, str(gid)

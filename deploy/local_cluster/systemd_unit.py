@@ -1,0 +1,93 @@
+"""The systemd service that supervises a cluster directory: its name and its text. Pure."""
+
+import hashlib
+import os
+import re
+from pathlib import Path
+
+MARKER = "# Written by `tidefs install-helpers --systemd`. For changes use `systemctl edit`."
+ESCAPED_NAME_MAX = 200
+"""A unit name has at most 255 characters (systemd.unit(5)), and the name of its drop-in directory
+has two more."""
+HASH_DIGITS = 16
+
+_TEMPLATE = """\
+{marker}
+[Unit]
+Description=TideFS servers in {description} (supervised)
+Wants=network-online.target
+After=network-online.target
+RequiresMountsFor={mounted}
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+User={user}
+Group={group}
+ExecStart={command}
+Restart=on-failure
+RestartSec=5s
+WatchdogSec=2min
+TimeoutStartSec=infinity
+TimeoutStopSec=3min
+# The supervisor stops its servers itself. If it is killed, they run on and are adopted.
+KillMode=process
+# One server that runs out of memory must not stop the others.
+OOMPolicy=continue
+SyslogIdentifier=tidefs
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def unit_name(directory: Path) -> str:
+    """``tidefs-`` and the absolute path, escaped as by ``systemd-escape --path`` (systemd.unit(5),
+    "String Escaping for Inclusion in Unit Names"). A hash replaces the end of a long name."""
+    path = os.fsencode(directory).strip(b"/")
+    escaped = re.sub(rb"^\.|[^A-Za-z0-9:_./]", lambda found: b"\\x%02x" % found[0][0], path)
+    name = escaped.decode().replace("/", "-") or "-"
+    if len(name) > ESCAPED_NAME_MAX:
+        digest = hashlib.sha256(path).hexdigest()[:HASH_DIGITS]
+        name = f"{name[: ESCAPED_NAME_MAX - HASH_DIGITS - 1]}-{digest}"
+    return f"tidefs-{name}.service"
+
+
+def unit_text(directory: Path, python: str, user: str, group: str) -> str:
+    """The unit that runs `tidefs up --foreground` with the interpreter ``python``."""
+    arguments = ["-P", "-m", "tidefs.deploy", "up", "--foreground", "--no-create", str(directory)]
+    # systemd expands variables in the arguments, but not in the program (systemd.service(5)).
+    words = [_quoted(python), *(_quoted(word.replace("$", "$$")) for word in arguments)]
+    # Only command lines take C-style escapes. An ancestor stands in for a path that needs them.
+    mounted = next(one for one in (directory, *directory.parents) if _is_plain(str(one)))
+    return _TEMPLATE.format(
+        marker=MARKER,
+        description=_escaped(str(directory)),
+        mounted=_quoted(str(mounted)),
+        user=user,
+        group=group,
+        command=" ".join(words),
+    )
+
+
+def can_execute(program: str) -> bool:
+    """Whether systemd accepts this path of a program. Version 252 refuses quotes, backslashes and
+    control characters ("Executable name contains special characters")."""
+    return _is_plain(program) and "'" not in program
+
+
+def _is_plain(text: str) -> bool:
+    return text.isprintable() and not {'"', "\\"} & set(text)
+
+
+def _quoted(word: str) -> str:
+    """One word of a setting (systemd.syntax(7), "Quoting")."""
+    return word if re.fullmatch(r"[\w./-]+", word, re.ASCII) else f'"{_escaped(word)}"'
+
+
+def _escaped(text: str) -> str:
+    """With C-style escapes, and without specifiers (systemd.unit(5), "Specifiers")."""
+    return "".join(
+        one if _is_plain(one) else "".join(f"\\x{byte:02x}" for byte in os.fsencode(one))
+        for one in text.replace("%", "%%")
+    )

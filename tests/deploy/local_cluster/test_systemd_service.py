@@ -1,0 +1,93 @@
+"""``tidefs install-helpers --systemd``, judged by systemd's own parser."""
+
+import os
+import pwd
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tidefs.deploy.cli import tidefs
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.local_cluster.systemd_unit import unit_name
+
+with_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+
+
+@pytest.fixture
+def units(tmp_path):
+    (tmp_path / "units").mkdir()
+    return tmp_path / "units"
+
+
+def created(directory):
+    return open_or_create(make_folder(directory), EMBEDDED)[0].folder
+
+
+def install(directory, units, *more, code=Exit.OK):
+    words = ["install-helpers", "--systemd", directory, "--unit-directory", units, *more]
+    done = CliRunner().invoke(tidefs, list(map(str, words)))
+    assert done.exit_code == code, done.output
+    return done.output
+
+
+@with_systemd
+@pytest.mark.parametrize(
+    ("name", "dumped"),
+    [
+        ("tide", "tide"),
+        ("a b 100%n é;", "a b 100%n é;"),
+        ("q'\"\\\n$HOME\\", "q'\\\"\\\\\\n\\$\\$HOME\\\\"),  # $$ becomes $ at the start
+        ("-" * 200, "-" * 200),
+    ],
+    ids=["plain", "specifier", "quotes", "long"],
+)
+def test_systemd_accepts_the_unit_and_reads_the_path(tmp_path, units, name, dumped):
+    install(created(tmp_path / name), units)
+    [unit] = units.iterdir()
+    verify = ["systemd-analyze", "verify", "--man=no", unit]
+    done = subprocess.run(verify, capture_output=True, text=True, check=False)
+    assert (done.returncode, unit.name in done.stderr) == (0, False), done.stderr
+    debug = {**os.environ, "SYSTEMD_LOG_LEVEL": "debug"}
+    dump = subprocess.run(verify, env=debug, capture_output=True, text=True, check=True).stdout
+    [command] = [line for line in dump.splitlines() if "Command Line:" in line]
+    assert command.removesuffix('"').endswith(f"{tmp_path}/{dumped}")
+    assert "up --foreground --no-create" in command
+
+
+@with_systemd
+def test_the_name_is_escaped_as_systemd_does():
+    path = "/.srv/a-b c/é.d"
+    escaped = subprocess.check_output(["systemd-escape", "--path", path], text=True).strip()
+    assert unit_name(Path(path)) == f"tidefs-{escaped}.service"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changes an owner")
+def test_the_service_runs_as_the_owner_of_the_directory(tmp_path, units):
+    directory, nobody = created(tmp_path / "tide"), pwd.getpwnam("nobody")
+    os.chown(directory, nobody.pw_uid, nobody.pw_gid)
+    install(directory, units)
+    assert "\nUser=nobody\n" in (units / unit_name(directory)).read_text()
+    os.chown(directory, 1234567, 0)
+    assert "useradd" in install(directory, units, code=Exit.LACKING)
+
+
+def test_undo_removes_only_the_own_unit(tmp_path, units):
+    install(tmp_path / "tide", units, code=Exit.FOREIGN)
+    directory = created(tmp_path / "tide")
+    unit, wants = units / unit_name(directory), units / "multi-user.target.wants"
+    install(directory, units)
+    install(directory, units)
+    wants.mkdir()
+    (wants / unit.name).symlink_to(unit)
+    shutil.rmtree(directory)
+    install(directory, units, "--undo")
+    assert list(units.rglob("*")) == [wants]
+    assert "nothing to remove" in install(directory, units, "--undo")
+    unit.write_text("[Service]\n")
+    install(directory, units, "--undo", code=Exit.BUSY)
+    install(created(directory), units, code=Exit.BUSY)
+    assert unit.read_text() == "[Service]\n"
