@@ -28,6 +28,7 @@ MS_RDONLY = 1
 MS_NOSUID = 2
 MS_NODEV = 4
 MS_NOEXEC = 8
+MS_REMOUNT = 32
 MS_NOSYMFOLLOW = 256
 MS_NOATIME = 1 << 10
 MS_NODIRATIME = 1 << 11
@@ -152,6 +153,19 @@ def _mount(source: str, point: str, kind: str, flags: int, data: str) -> None:
     if done != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), point)
+
+
+def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
+    """Remount read-only or writable; OSError. A remount clears the flags that are not repeated,
+    except those about access times (mount(2))."""
+    kept = {
+        "nosuid": MS_NOSUID,
+        "nodev": MS_NODEV,
+        "noexec": MS_NOEXEC,
+        "nosymfollow": MS_NOSYMFOLLOW,
+    }
+    flags = sum(kept.get(word, 0) for word in set(mountinfo.options_of(mount)))
+    _mount("", mount.point, mount.type, MS_REMOUNT | flags | MS_RDONLY * read_only, "")
 
 
 def _in_words(error: OSError) -> str:

@@ -78,6 +78,16 @@ def mount_at(point: str) -> Mount | None:
     return next((mount for mount in reversed(mounts()) if mount.point == point), None)
 
 
+def options_of(mount: Mount) -> list[str]:
+    """The options of a mount and of its superblock, such as ``ro`` and ``nosuid``."""
+    found: list[str] = []
+    for line in Path("/proc/self/mountinfo").read_bytes().split(b"\n"):
+        if mount in _parse(line):
+            fields = line.split(b" ")
+            found = os.fsdecode(fields[5] + b"," + fields[-1]).split(",")
+    return found
+
+
 def find(path: str) -> tuple[str, Mount | None]:
     """The mount point that a person means by ``path``, and the mount there.
 

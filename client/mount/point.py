@@ -35,6 +35,7 @@ def check_machine() -> None:
         ) from None
     if not stat.S_ISCHR(mode):
         raise TideError(Code.NOT_SUPPORTED, f"{FUSE_DEVICE} is not a device")
+    _check_device_opens()
     if os.geteuid() == 0:
         return
     if shutil.which(mountinfo.FUSERMOUNT) is None:
@@ -42,6 +43,20 @@ def check_machine() -> None:
             Code.NOT_SUPPORTED,
             f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or mount as root",
         )
+
+
+def _check_device_opens() -> None:
+    try:
+        os.close(os.open(FUSE_DEVICE, os.O_RDWR | os.O_CLOEXEC))
+    except OSError as error:
+        remedy = "load the kernel module (modprobe fuse)"
+        if error.errno == errno.EACCES:
+            remedy = f"ask root for `chmod 666 {FUSE_DEVICE}`, its usual mode, or mount as root"
+        elif error.errno == errno.EPERM:
+            remedy = f"give the container or the service the device (--device {FUSE_DEVICE})"
+        raise TideError(
+            Code.NOT_SUPPORTED, f"{FUSE_DEVICE} cannot be opened ({error.strerror}): {remedy}"
+        ) from None
 
 
 async def free_point(path: str) -> str:

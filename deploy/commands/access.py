@@ -5,6 +5,7 @@ import pwd
 import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -33,6 +34,9 @@ from ..local_cluster.folder import locked
 
 _TIME = re.compile(r"(\d{1,5})([hd])")
 _HOURS = {"h": 1, "d": 24}
+_IDS = re.compile(r"\d{1,10}(:\d{1,10}(,\d{1,10})*)?", re.ASCII)
+ID_MAX = 2**32 - 2
+"""The next number is -1, which stands for no user and no group (chown(2))."""
 
 
 @click.group("access")
@@ -138,7 +142,8 @@ def issue(folder: Path, configs: tuple[str, ...]) -> None:
 @click.option(
     "--user",
     metavar="USER",
-    help="It may do only what this user of this machine may, whoever works there, also as root.",
+    help="It may do only what this user may, whoever works there, also as root. USER is an account"
+    " of this machine, or numbers: UID[:GID[,GID...]].",
 )
 def add(
     source: str,
@@ -200,12 +205,26 @@ async def _directory_at(session: Session, path: str) -> int:
 
 
 def _user(name: str) -> tuple[int, list[int]]:
-    """The number of a user of this machine, and those of all groups."""
-    try:
-        found = pwd.getpwnam(name)
-    except KeyError:
-        raise click.BadParameter(f"{name!r}: this machine has no such user") from None
-    return found.pw_uid, sorted(os.getgrouplist(name, found.pw_gid))
+    """The uid and all gids of an account of this machine, or of ``UID[:GID[,GID...]]``."""
+    with suppress(KeyError, ValueError):
+        return _ids_of(pwd.getpwnam(name))
+    if not _IDS.fullmatch(name):
+        raise click.BadParameter(
+            f"{name!r}: this machine has no such user; without an account give UID or UID:GID"
+        )
+    uid, *gids = map(int, re.split("[:,]", name))
+    if max([uid, *gids]) > ID_MAX:
+        raise click.BadParameter(f"{name!r}: a uid or a gid is at most {ID_MAX}")
+    if gids:
+        return uid, sorted(set(gids))
+    with suppress(KeyError):
+        return _ids_of(pwd.getpwuid(uid))
+    say(f"user {uid} has no account here, so its only group is {uid}; for others: --user {uid}:GID")
+    return uid, [uid]
+
+
+def _ids_of(account: pwd.struct_passwd) -> tuple[int, list[int]]:
+    return account.pw_uid, sorted(os.getgrouplist(account.pw_name, account.pw_gid))
 
 
 def _seconds(text: str) -> int:

@@ -18,7 +18,6 @@ PREFIXES = ("x-", "X-", "comment=", "user=", "helper=", "uhelper=")
 
 REFUSED = {
     "sync": "use mode=uncached: then each write is on the servers when the call returns",
-    "remount": "a mount cannot be changed: unmount it, then mount it anew",
     "bind": "mount --bind needs no helper",
 }
 """Options that would promise something that TideFS does not do."""
@@ -39,5 +38,5 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
     if any(word.startswith("snapshot=") for word in kept):
         kept = [word for word in kept if word != "rw"]  # mount(8) adds it unless it was told "ro"
     if sloppy:
-        kept = [word for word in kept if word.partition("=")[0] in OPTIONS]
+        kept = [word for word in kept if word.partition("=")[0] in (*OPTIONS, "remount")]
     return kept, refused

@@ -24,7 +24,7 @@ from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
 from ...client.mount.status_file import runtime_folder
-from ...client.options import MountOptions, help_text, parse_options
+from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, own_folder
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
@@ -33,6 +33,7 @@ from ..admin.connection_words import unresolved, waiting
 from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
+from ..admin.remount import REMOUNT, remount
 from ..admin.sources import HELP, Source, parse_source
 from ..admin.target import Target
 from ..admin.unsent_work import caches, notices
@@ -87,6 +88,11 @@ def mount(
     unless_told: str | None,
 ) -> None:
     """Check the arguments before anything is created or started."""
+    if REMOUNT in split_words(words):
+        given = {"mode": mode, "volume": volume, "snapshot": snapshot}
+        more = [f"{option}={value}" for option, value in given.items() if value]
+        click.echo(remount(mount_point, [*split_words(words), *more]))
+        return
     if volume is not None:
         words = (*words, f"volume={volume}")
     options = _options(words, mode, snapshot, unless_told)

@@ -24,6 +24,7 @@ from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
+from ..admin.remount import REMOUNT, remount
 from ..admin.sources import Source, parse_source
 from ..cli import tidefs
 from ..console import say
@@ -64,6 +65,10 @@ def mount(
     kept, refused = own_options(words, sloppy=sloppy)
     for word, remedy in refused.items():
         raise Failure(Exit.USAGE, f"-o {word}: {remedy}")
+    if REMOUNT in kept:
+        with _only_if(verbose):
+            click.echo(remount(mount_point, kept, check_only=fake))
+        return
     source = parse_source(source_text)
     check_made(source)
     snapshot = _parsed(kept).snapshot

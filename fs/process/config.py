@@ -4,6 +4,7 @@ A record is a class derived from ``Config``. A field of type ``Size`` holds byte
 as "64 MiB". A field of type ``Duration`` holds milliseconds and is written as "5s".
 """
 
+import os
 import re
 import tomllib
 from collections.abc import Callable
@@ -35,6 +36,10 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 """A TCP port."""
 
 
+PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})
+"""The keys whose value is a path or a list of paths. A leading ``~`` is a home directory."""
+
+
 def load(path: str | Path, kind: type[C]) -> C:
     """Read the file as a ``kind``. BAD_CONFIG names the file, the key and what was expected."""
     try:
@@ -52,10 +57,26 @@ def parse(text: str, name: str, kind: type[C]) -> C:
         values = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise _bad(name, f"is not TOML: {error}") from None
+    for key in PATH_KEYS & values.keys():
+        values[key] = _expanded(values[key], name, key)
     try:
         return msgspec.convert(values, kind, dec_hook=_quantity)
     except msgspec.ValidationError as error:
         raise _bad(name, _in_words(str(error), kind)) from None
+
+
+def _expanded(value: object, name: str, key: str) -> object:
+    """Replace ``~`` and ``~user``. Releases up to 0.2 made a directory named ``~`` in the working
+    directory; a server whose data is there keeps using it."""
+    if isinstance(value, list):
+        return [_expanded(one, name, key) for one in value]
+    if not isinstance(value, str) or not value.startswith("~") or os.path.exists(value):
+        return value
+    path = value if "\0" in value else os.path.expanduser(value)
+    if path.startswith("~"):
+        home = value.partition("/")[0]
+        raise _bad(name, f"the key {key!r}: {home!r} is no home directory; give an absolute path")
+    return path
 
 
 def _bad(name: str, reason: str) -> TideError:

@@ -5,6 +5,7 @@ import re
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
+from tidefs.deploy.commands.access import _user
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
@@ -72,3 +73,13 @@ def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
 
 def test_there_must_be_a_cluster(tmp_path):
     assert "there is no cluster" in run("list", tmp_path, code=Exit.FOREIGN)
+
+
+def test_a_user_without_an_account_is_given_by_number(folder):
+    run("enable", folder, "--address", "127.0.0.1")
+    assert "only group is 1234567" in run("add", folder, "laptop", "--user", "1234567")
+    assert "as user 1234567" in run("list", folder)
+    assert _user("1234567:9,7") == (1234567, [7, 9])
+    assert _user("0") == _user("root")
+    for wrong in ("4294967295", "-1", "5:", "5:4294967295", "no-such-user", ""):
+        run("add", folder, "laptop", "--user", wrong, code=Exit.USAGE)

@@ -176,7 +176,7 @@ def test_the_exit_codes_of_mount(cluster):
 
     fails(1, "no such option", address, point, "-o", "frobnicate")
     fails(1, "mode=uncached", address, point, "-o", "sync")
-    fails(1, "unmount it", address, point, "-o", "remount,ro")
+    fails(1, "not mounted", address, point, "-o", "remount,ro")
     fails(32, "mkdir", address, machine.folder / "missing")
     fails(32, "create one with `tidefs up", machine.folder / "none", point)
     cluster.mount("-f", address, point)
@@ -196,6 +196,36 @@ def test_the_exit_codes_of_mount(cluster):
     assert "in use" in done.stderr
     machine.root("umount", point)
     assert machine.root("umount", point, check=False).returncode == 32
+
+
+@as_root
+@pytest.mark.mount
+@pytest.mark.full
+def test_a_remount_switches_between_read_only_and_writable(cluster):
+    machine, point = cluster.machine, cluster.point
+
+    def shell(command):
+        return machine.root("sh", "-c", command, check=False)
+
+    cluster.mount(cluster.address, point, "-o", "noexec,noatime,_netdev")
+    before = cluster.line()
+    busy = shell(f"exec 3>{point}/remounted; mount -o remount,ro {point}")
+    assert (busy.returncode, "open for writing" in busy.stderr) == (32, True)
+    machine.root("mount", "-f", "-o", "remount,ro", point)
+    assert shell(f"echo one > {point}/remounted").returncode == 0
+    assert machine.root("mount", "-o", "remount,ro", point).stderr == ""
+    assert "Read-only" in shell(f"echo two > {point}/remounted").stderr
+    assert shell(f"cat {point}/remounted").stdout == "one\n"
+    assert "mode=afs" in machine.root("mount", "-o", "remount,rw,mode=afs", point).stderr
+    assert shell(f"echo two > {point}/remounted").returncode == 0
+    assert cluster.line() == before, "the other flags stay"
+    machine.tidefs("snapshot", "create", point, "kept", by=machine.root)
+    machine.root("umount", point)
+
+    cluster.mount(cluster.address, point, "-o", "snapshot=/@kept,_netdev")
+    assert "snapshot" in shell(f"mount -o remount,rw {point}").stderr
+    assert "Read-only" in shell(f"touch {point}/new").stderr
+    machine.root("umount", point)
 
 
 def test_links_are_made_and_taken_away(tidefs_command, tmp_path):
@@ -227,8 +257,8 @@ def test_words_of_mount_that_are_not_ours():
     words = "rw,_netdev,x-systemd.requires=a,X-b,noauto,nofail,user=me,comment=c,defaults,noexec"
     assert own_options([words, "soft"]) == (["rw", "noexec", "soft"], {})
     kept, refused = own_options(["sync,remount,bogus,ro"])
-    assert kept == ["bogus", "ro"]
-    assert set(refused) == {"sync", "remount"}
+    assert kept == ["remount", "bogus", "ro"]
+    assert set(refused) == {"sync"}
     assert own_options(["bogus,ro,timeout=5s"], sloppy=True)[0] == ["ro", "timeout=5s"]
 
 
