@@ -42,6 +42,7 @@ COMMANDS = {
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
     "du": (".commands.du", "Show the size of a directory tree, without walking it"),
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
+    "clients": (".commands.clients", "List the clients of a cluster, or evict one"),
     "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),
     "why": (
         ".commands.why",
@@ -67,7 +68,7 @@ COMMANDS = {
     ),
     "install-helpers": (
         ".commands.install_helpers",
-        "Make TideFS known to mount(8), umount(8) and /etc/fstab",
+        "Make TideFS known to mount(8), umount(8) and /etc/fstab; --systemd: write a service",
     ),
     "chunkserver": (
         ".commands.chunkserver",

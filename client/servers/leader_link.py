@@ -310,6 +310,7 @@ class LinkKeeper:
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
+                log.warning("%s: %s", peer.name, error)  # it may say that this client was evicted
                 self.expire(session)
             else:
                 return session

@@ -163,7 +163,7 @@ class Cluster:
             if member.name not in running and (only is None or member.name in only)
         ]
         if missing:
-            self._check_address()
+            self.check_address()
         failures = self.cannot_start(missing)
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
@@ -216,7 +216,7 @@ class Cluster:
         found = dict.fromkeys([*self.remote_addresses(), *self.metaserver_addresses()])
         return [one for one in found if one.startswith("tcp:")]
 
-    def _check_address(self) -> None:
+    def check_address(self) -> None:
         """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
         if self.file.address and not access.is_own_address(self.file.address):
             raise Failure(

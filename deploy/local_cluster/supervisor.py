@@ -218,6 +218,7 @@ class Supervisor:
             if pid := adopt_server(member.role, cluster.member_folder(member)):
                 self._note_running(member, pid)
                 return
+            cluster.check_address()
             for failure in cluster.cannot_start([member]).values():
                 raise failure
             [server.child] = cluster.launch([member])

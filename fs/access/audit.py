@@ -14,6 +14,7 @@ from ..messages import access, check, chunkservers, own_snapshots, raft, snapsho
 from ..messages.base import Request
 from ..messages.maintenance import StartMaintenance, StopMaintenance
 from ..messages.replica_count import SetReplicaCount
+from ..messages.clients import EvictClient
 from ..ports.clock import Clock
 from ..rpc.peer import Peer
 
@@ -28,6 +29,7 @@ ACTS = frozenset(
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.SetSchedule),
         snapshots.SetTrash,
+        EvictClient,
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),

@@ -12,6 +12,7 @@ from ..messages import (
     check,
     chunk,
     chunkservers,
+    clients,
     locks,
     maintenance,
     meta,
@@ -57,6 +58,7 @@ OF_ALL_CLIENTS = frozenset(
 OF_THE_UNLIMITED = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
+        *(clients.ListClients, clients.EvictClient),
         *(quotas.SetQuota, quotas.ListQuotas, quotas.ReserveBudgets),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
         *(names.FindNames, names.GetNames, locks.ListLocks),

@@ -140,7 +140,7 @@ class Connection:
         self.transferred = 0
         """The last call with a large request or reply that was answered since ``progressed``."""
         self.follows_progress = hello is not None and hello.role == CLIENT
-        self._address = address
+        self.address = address
         self._hello = hello
         self._expected_role = expected_role
         self._identity = identity
@@ -399,7 +399,7 @@ class Connection:
 
     def _open(self, remote: Hello | Welcome) -> None:
         self.remote = remote
-        self.name = describe(remote, self._address)
+        self.name = describe(remote, self.address)
         self.state = State.OPEN
 
     def _replied(self, number: int, fields: object, payload: memoryview) -> None:

@@ -91,6 +91,11 @@ class Peer:
         return self._connection.name
 
     @property
+    def address(self) -> str:
+        """The address of the other side."""
+        return self._connection.address
+
+    @property
     def speaker(self) -> Speaker | None:
         """Who the other side has proved to be: see ``Stream``."""
         return self._stream.speaker

@@ -24,6 +24,7 @@ from ...fs.messages.chunkservers import (
     ForgetChunkservers,
     ListChunkservers,
 )
+from ...fs.messages.clients import EvictClient, ListClients
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
@@ -42,6 +43,7 @@ from ..state.read_requests import READS, Answer, content, opened
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration
+from .clients import ClientAdministration
 from .cluster_status import space, status
 from .compound import Execution, parse
 from .incidents import Incident
@@ -101,6 +103,7 @@ class Service:
         """The parts so far of a ResumeSession that comes in several."""
         administration = ChunkserverAdministration(leader)
         maintenance = MaintenanceMode(leader)
+        self._clients = ClientAdministration(leader)
         self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
@@ -135,6 +138,8 @@ class Service:
             meta.ResumeSession: self._resume_session,
             meta.KeepAlive: self._keep_alive,
             meta.CloseSession: self._close_session,
+            ListClients: lambda request, caller: self._clients.list_all(request),
+            EvictClient: lambda request, caller: self._clients.evict(request),
             ListChunkservers: lambda request, caller: administration.list_all(request),
             DrainChunkservers: lambda request, caller: administration.drain(request),
             ForgetChunkservers: lambda request, caller: administration.forget(request),
@@ -217,6 +222,7 @@ class Service:
         """A connection is closed."""
         self._resuming.pop(peer, None)
         self._connections.drop(peer)
+        self._clients.disconnected(peer)
         if peer.remote.role == CHUNKSERVER:
             self._chunks.disconnected(peer)
 
@@ -409,6 +415,7 @@ class Service:
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
         entry = StartSession(nonce, request.host, request.pid, request.promises)
+        self._clients.opening(caller.peer)
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
         assert isinstance(opened, meta.SessionOpened)
@@ -428,6 +435,7 @@ class Service:
             self._coherence.session_reclaimed()
 
     def _resume_session(self, request: meta.ResumeSession, caller: Caller) -> Answer:
+        self._clients.check_not_evicted(caller.peer, request.session)
         self._check_alive(request.session)
         earlier = self._resuming.pop(caller.peer, None)
         if earlier is not None and earlier.session == request.session:

@@ -53,6 +53,22 @@ class Leases:
         if session in self._deadlines:
             self._revoked.add(session)
 
+    def expire_now(self, session: int) -> None:
+        """The client has given the session up, so nothing relies on the rest of its lease."""
+        if self._deadlines.pop(session, None) is not None:
+            self._revoked.discard(session)
+            self._expired.add(session)
+
+    def idle_ns(self, session: int, now_ns: int) -> int:
+        """The time since the last renewal; a whole lease if the session has expired."""
+        return max(0, now_ns + self._wait_ns - self._deadlines.get(session, now_ns))
+
+    def left_ns(self, session: int, now_ns: int) -> int:
+        """The time until the session expires without a renewal."""
+        if session not in self._deadlines:
+            return 0
+        return max(self._deadlines[session], self.earlier_until_ns, now_ns) - now_ns
+
     def expired(self) -> list[int]:
         """Sessions that expired and whose end is not in the log yet."""
         return sorted(self._expired)

@@ -28,6 +28,10 @@ class OpenFiles:
     def is_open_in(self, session: int, inode: int) -> bool:
         return session in self._holders.get(inode, ())
 
+    def count_of(self, session: int) -> int:
+        """The number of inodes that the session has open."""
+        return len(self._inodes.get(session, ()))
+
     def open(self, session: int, inode: int) -> None:
         """The session has it open. To open it twice is the same as once."""
         self._inodes.setdefault(session, set()).add(inode)

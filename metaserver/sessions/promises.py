@@ -99,6 +99,10 @@ class Promises:
         self._exclusive[inode] = session
         return True
 
+    def count_of(self, session: int) -> int:
+        """The number of inodes that are promised to the session."""
+        return len(self._inodes.get(session, ()))
+
     def lacks_room(self, more: int) -> bool:
         """Whether so many more would be too many: ``recall_oldest`` first."""
         return self.count + more > self.most

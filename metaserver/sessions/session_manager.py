@@ -91,6 +91,11 @@ class SessionManager:
 
     # --- expiry ------------------------------------------------------------------------------
 
+    def expire_now(self, session: int) -> None:
+        """End a session that its client has given up, as if its lease were over."""
+        self.leases.expire_now(session)
+        self._leases_changed.set()
+
     async def _keep_expiring(self) -> None:
         while True:
             for session in self.leases.expire(self._clock.now_ns()):

@@ -89,9 +89,10 @@ class Sessions:
         for key, _ in list(self._kv.scan(keys.numbered(keys.SLOT, record.session))):
             self._kv.delete(key)
 
-    def all(self) -> Iterator[SessionRecord]:
-        """Every living session, the oldest first."""
-        for key, packed in self._kv.scan(keys.SESSION):
+    def all(self, after: int = 0) -> Iterator[SessionRecord]:
+        """Every living session with an id above ``after``, the oldest first."""
+        start = keys.numbered(keys.SESSION, after) if after else b""
+        for key, packed in self._kv.scan(keys.SESSION, start):
             yield SessionRecord(keys.last_number(key), *unpack(packed))
 
     def slot(self, session: int, slot: int) -> SlotRecord | None:

@@ -1,0 +1,60 @@
+"""List and evict the sessions of clients."""
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from ...fs.messages.clients import CLIENTS_LISTED_MAX, ClientSession, EvictClient, ListClients
+from ..exits import Exit, Failure
+from .leader_client import LeaderClient
+
+POLL_MS = 100
+SAY_AFTER_MS = 1_000
+
+
+async def list_sessions(leader: LeaderClient) -> list[ClientSession]:
+    """All sessions, the oldest first."""
+    found: list[ClientSession] = []
+    while True:
+        page = await leader.ask(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
+        found += page.sessions
+        if page.end or not page.sessions:
+            return found
+
+
+def sessions_named(sessions: Sequence[ClientSession], word: str) -> list[ClientSession]:
+    """The session with this id, or all of this access name or host. Failure(WRONG): none.
+
+    A client chooses its host name itself. So an id or an access name never matches a host.
+    """
+    if word.isascii() and word.isdigit():
+        found = [one for one in sessions if str(one.session) == word]
+    else:
+        found = [one for one in sessions if one.access == word]
+        found = found or [one for one in sessions if one.host == word]
+    if not word or not found:
+        raise Failure(
+            Exit.WRONG,
+            f"{word!r} is not the session, the access name or the host of a client: see `tidefs"
+            " clients list`",
+        )
+    return found
+
+
+async def evict_sessions(
+    leader: LeaderClient, sessions: Sequence[int], say: Callable[[str], None]
+) -> None:
+    """Return when the sessions have ended. A new leader is asked again."""
+    began, said = trio.current_time(), False
+    while True:
+        left = [one for one in await list_sessions(leader) if one.session in sessions]
+        if not left:
+            return
+        for one in left:
+            if not one.ending:
+                await leader.ask(EvictClient(one.session))
+        if not said and trio.current_time() - began > SAY_AFTER_MS / 1000:
+            said = True
+            left_s = -(-max(one.lease_left_ms for one in left) // 1000)
+            say(f"the client has not confirmed; waiting up to {left_s} s for its lease to end ...")
+        await trio.sleep(POLL_MS / 1000)

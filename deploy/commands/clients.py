@@ -1,0 +1,117 @@
+"""``tidefs clients``: list the sessions of clients, and evict them."""
+
+import json
+import shlex
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+import click
+import msgspec
+
+from ...fs.messages.clients import ClientSession
+from ..admin.client_sessions import evict_sessions, list_sessions, sessions_named
+from ..admin.leader_client import LeaderClient
+from ..admin.rpc_client import run_with_client
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import count, on_one_line, say, table
+from ..exits import Exit, Failure
+
+T = TypeVar("T")
+
+HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
+_UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
+
+
+@click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
+def clients() -> None:
+    """Each mount has one session, and so has a running command that changes files."""
+
+
+@clients.command("list")
+@click.argument("source", metavar="SOURCE")
+@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+def list_all(source: str, as_json: bool) -> None:
+    """Show each session, with its leases, locks and open files."""
+    sessions = _ask(Target(source), list_sessions)
+    if as_json:
+        rows = [{**msgspec.structs.asdict(one), "state": _state(one)} for one in sessions]
+        click.echo(json.dumps({"clients": rows}, indent=2))
+    else:
+        click.echo(_table(sessions) if sessions else "no clients")
+
+
+@clients.command()
+@click.argument("source", metavar="SOURCE")
+@click.argument("client", metavar="CLIENT")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def evict(source: str, client: str, yes: bool) -> None:
+    """End the session of a client, and release its locks and leases.
+
+    CLIENT is a session id, or an access name or a host for all its sessions. Writes that the client
+    has not synced may be lost. A running mount opens a new session; `tidefs access remove` keeps a
+    machine out.
+    """
+    target = Target(source)
+    chosen = sessions_named(_ask(target, list_sessions), client)
+    if not yes:
+        _confirm(chosen)
+    _ask(target, lambda leader: evict_sessions(leader, [one.session for one in chosen], say))
+    for one in chosen:
+        click.echo(
+            f"evicted session {one.session} of {on_one_line(one.host)} (pid {one.pid}): released"
+            f" {count(one.locks, 'lock')} and {count(one.leases, 'lease')}"
+        )
+    click.echo(
+        "a running mount opens a new session; to keep a machine out: "
+        f" tidefs access remove {shlex.quote(target.name)} NAME"
+    )
+
+
+def _ask(target: Target, work: Callable[[LeaderClient], Awaitable[T]]) -> T:
+    return run_with_client(target.way, lambda client: work(LeaderClient(target.observer(client))))
+
+
+def _confirm(chosen: Sequence[ClientSession]) -> None:
+    say(_table(chosen))
+    say("Programs on an evicted mount lose their locks, and may lose writes that are not synced.")
+    if not sys.stdin.isatty():
+        raise Failure(Exit.USAGE, "there is no terminal to ask: give --yes to evict")
+    if not click.confirm(f"Evict {count(len(chosen), 'session')}?", err=True):
+        raise Failure(Exit.WRONG, "nothing was evicted")
+
+
+def _table(sessions: Sequence[ClientSession]) -> str:
+    return "\n".join(table([HEADING.split(), *map(_row, sessions)]))
+
+
+def _row(one: ClientSession) -> list[str]:
+    return [
+        str(one.session),
+        on_one_line(one.host) or "-",
+        str(one.pid),
+        on_one_line(one.access) or "-",
+        on_one_line(one.address) or "-",
+        _state(one),
+        _duration(one.age_ms),
+        _duration(one.idle_ms),
+        str(one.leases) if one.caches else "-",
+        str(one.locks),
+        str(one.open_files),
+    ]
+
+
+def _state(one: ClientSession) -> str:
+    if one.ending:
+        return "ending"
+    return "connected" if one.address else "disconnected"
+
+
+def _duration(time_ms: int) -> str:
+    """In the largest unit of which there are at least two."""
+    seconds = time_ms // 1000
+    return next(
+        (f"{seconds // unit_s}{name}" for name, unit_s in _UNITS_S if seconds >= 2 * unit_s),
+        f"{seconds}s",
+    )

@@ -1,0 +1,57 @@
+"""Requests about client sessions, from commands to the leader (method numbers 0x0c1.)."""
+
+from .base import Done, Message, Request, method
+
+CLIENTS_LISTED_MAX = 200
+"""In one reply: it fits a frame, and the leader builds it in a few milliseconds."""
+
+
+class ClientSession(Message):
+    """One session as the leader sees it.
+
+    ``access``: the name that `tidefs access add` gave its machine; empty: none, or not known.
+    ``address`` is empty while the session has no connection. ``idle_ms``: since its last keepalive
+    or change, or since this leader was elected. ``caches``: it accepts leases on inodes. ``locks``:
+    held and waiting ones. ``ending``: it is refused, and ends within ``lease_left_ms``.
+    """
+
+    session: int
+    host: str
+    pid: int
+    access: str
+    address: str
+    caches: bool
+    age_ms: int
+    idle_ms: int
+    leases: int
+    locks: int
+    open_files: int
+    ending: bool
+    lease_left_ms: int
+
+
+class ClientSessions(Message):
+    """Sessions in the order of their ids. ``end``: no more follow."""
+
+    sessions: list[ClientSession]
+    end: bool
+
+
+@method(0x0C10)
+class ListClients(Request[ClientSessions]):
+    """The sessions with ids above ``after``: at most ``count``, and CLIENTS_LISTED_MAX."""
+
+    after: int
+    count: int
+
+
+@method(0x0C11)
+class EvictClient(Request[Done]):
+    """Refuse a session from now on, and close its connection. The session ends when its client has
+    given it up, at the latest with its lease. A session that has ended is no error.
+
+    Only this leader knows of the eviction: repeat the request until ``ListClients`` omits the
+    session.
+    """
+
+    session: int

@@ -1,0 +1,110 @@
+"""The sessions of clients for administrators: list them, and evict one.
+
+An evicted client may use its cached data and its locks until it knows of the eviction, or until its
+lease is over. So the session is only refused at first, and ends at the earlier of these moments.
+A client of any release shows that it knows: when its ``ResumeSession`` is refused, it drops what it
+held and sends ``OpenSession`` on the same connection.
+"""
+
+import logging
+from itertools import islice
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Done
+from ...fs.messages.clients import (
+    CLIENTS_LISTED_MAX,
+    ClientSession,
+    ClientSessions,
+    EvictClient,
+    ListClients,
+)
+from ...fs.rpc.peer import Peer
+from ..state.keys import NUMBER_MAX
+from ..state.read_requests import Answer
+from ..state.records import SessionRecord
+from .leader import Leader
+
+EVICTIONS_REMEMBERED = 1_000
+"""Clients of older evictions are only told that their session has expired."""
+_MS = 10**6
+
+log = logging.getLogger(__name__)
+
+
+class ClientAdministration:
+    """The answers of one leader."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._evicted: dict[int, None] = {}
+        """Sessions, the oldest eviction first."""
+        self._told: dict[Peer, int] = {}
+        """The evicted session that was last refused on a connection."""
+
+    def list_all(self, request: ListClients) -> Answer:
+        """See the request."""
+        count = max(1, min(request.count, CLIENTS_LISTED_MAX))
+        records = self._leader.state.tables.sessions.all(min(request.after, NUMBER_MAX))
+        found = list(islice(records, count + 1))
+        described = [self._described(record) for record in found[:count]]
+        return Answer(ClientSessions(described, end=len(found) <= count))
+
+    def evict(self, request: EvictClient) -> Answer:
+        """See the request."""
+        session = request.session
+        record = self._leader.state.session(session)
+        if record is not None:
+            if session not in self._evicted:
+                log.warning(
+                    "session %d of %r (pid %d) is evicted", session, record.host, record.pid
+                )
+                self._evicted[session] = None
+                if len(self._evicted) > EVICTIONS_REMEMBERED:
+                    del self._evicted[next(iter(self._evicted))]
+            self._leader.sessions.leases.revoke(session)
+            if peer := self._leader.connections.peer_of(session):
+                peer.close(_sentence(session))
+        return Answer(Done())
+
+    def check_not_evicted(self, peer: Peer, session: int) -> None:
+        """A client wants to resume the session. SESSION_EXPIRED says that it was evicted."""
+        if session in self._evicted:
+            if not peer.closed:
+                self._told[peer] = session
+            raise TideError(Code.SESSION_EXPIRED, _sentence(session))
+
+    def opening(self, peer: Peer) -> None:
+        """A client asks for a new session, so it does not rely on its evicted one any more."""
+        if session := self._told.pop(peer, 0):
+            self._leader.sessions.expire_now(session)
+
+    def disconnected(self, peer: Peer) -> None:
+        """A connection is closed."""
+        self._told.pop(peer, None)
+
+    def _described(self, record: SessionRecord) -> ClientSession:
+        leader, session = self._leader, record.session
+        sessions, tables, now_ns = leader.sessions, leader.state.tables, leader.clock.now_ns()
+        peer = leader.connections.peer_of(session)
+        speaker = None if peer is None else peer.speaker
+        number = tables.sessions.machine(session) if speaker is None else speaker.number
+        access = leader.state.access(number) if number else None
+        return ClientSession(
+            session=session,
+            host=record.host,
+            pid=record.pid,
+            access="" if access is None else access.name,
+            address="" if peer is None else peer.address,
+            caches=record.promises,
+            age_ms=max(0, leader.ports.clock.wall_ns() - record.started_ns) // _MS,
+            idle_ms=sessions.leases.idle_ns(session, now_ns) // _MS,
+            leases=sessions.promises.count_of(session),
+            locks=tables.locks.count(session),
+            open_files=sessions.open_files.count_of(session),
+            ending=not sessions.leases.is_alive(session),
+            lease_left_ms=sessions.leases.left_ns(session, now_ns) // _MS,
+        )
+
+
+def _sentence(session: int) -> str:
+    return f"session {session} was evicted by an administrator"

@@ -1,0 +1,84 @@
+"""Listing sessions, and evicting one without breaking its lease."""
+
+import logging
+
+import pytest
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import LOCK_END
+from tidefs.fs.messages import meta
+from tidefs.fs.messages.clients import EvictClient, ListClients
+from tidefs.fs.messages.locks import LockKind, SetLock
+from tidefs.fs.process.config import Duration
+
+from ..live import Metaserver, eventually, until
+from ..promisee import Promisee
+
+
+def lock(inode):
+    return SetLock(inode, LockKind.WHOLE, 1, True, 0, LOCK_END, False, 1)
+
+
+async def listed(admin):
+    return {one.session: one for one in (await admin.call(ListClients(0, 100))).sessions}
+
+
+async def wait_ended(admin, session):
+    async def has_ended():
+        return session not in await listed(admin)
+
+    await eventually(has_ended)
+
+
+@pytest.fixture
+async def server(tmp_path, nursery):
+    """No lease ends within a test."""
+    return await Metaserver(tmp_path, nursery, session_lease=Duration(3_600_000)).start()
+
+
+async def test_sessions_are_listed_in_pages_with_what_they_hold(server):
+    ann, bob, admin = await Promisee.begin(server), await server.client(), await server.connect()
+    inode = await ann.create("file")
+    await ann.call(meta.Open(inode, 0))
+    await ann.change(lock(inode))
+    first = await admin.call(ListClients(0, 1))
+    [one] = first.sessions
+    assert (one.session, one.locks, one.open_files, one.caches) == (ann.session, 1, 1, True)
+    assert (one.leases > 0, bool(one.address), one.ending, first.end) == (True, True, False, False)
+    rest = await admin.call(ListClients(one.session, 1))
+    assert ([one.session for one in rest.sessions], rest.end) == ([bob.session], True)
+    assert (await admin.call(ListClients(2**64 - 1, 0))).sessions == []
+
+
+async def test_locks_are_released_when_the_client_has_given_up_the_session(server, caplog):
+    caplog.set_level(logging.INFO)
+    ann, bob, admin = await Promisee.begin(server), await server.client(), await server.connect()
+    inode = await ann.create("file")
+    await ann.change(lock(inode))
+    await admin.call(EvictClient(ann.session))
+    assert f"asks for EvictClient(session={ann.session})" in caplog.text
+    await until(lambda: ann.peer.closed)
+    with pytest.raises(TideError, match="evicted by an administrator"):
+        await ann.resume()
+    await server.client()  # a new session on another connection confirms nothing
+    with pytest.raises(TideError) as caught:
+        await bob.change(lock(inode))
+    assert caught.value.code is Code.WOULD_BLOCK, "the refusal may not have arrived"
+    assert (await listed(admin))[ann.session].ending
+
+    await ann.call(meta.OpenSession(b"n" * 16, "here", 1))
+    await wait_ended(admin, ann.session)
+    assert (await bob.change(lock(inode))).after_loss
+    await admin.call(EvictClient(ann.session))
+
+
+async def test_a_client_that_does_not_confirm_ends_with_its_lease(tmp_path, nursery):
+    server = await Metaserver(tmp_path, nursery, session_lease=Duration(300)).start()
+    admin, ann = await server.connect(), await server.client()
+    await admin.call(EvictClient(ann.session))
+
+    async def has_ended_despite_keepalives():
+        with pytest.raises(TideError):
+            await admin.call(meta.KeepAlive(ann.session))
+        return ann.session not in await listed(admin)
+
+    await eventually(has_ended_despite_keepalives)
