@@ -114,7 +114,7 @@ class TestLoss:
         path = cluster.folder / what
         path.rename(cluster.folder / "lost")
         assert data_folders.is_lost(cluster.member_folder(meta(cluster, 1)))
-        troubles = cluster._cannot_start(cluster.file.of(METASERVER))
+        troubles = cluster.cannot_start(cluster.file.of(METASERVER))
         assert list(troubles) == ["meta-2"]
         assert f"`tidefs cluster replace {cluster.folder} meta-2`" in troubles["meta-2"].message
 
@@ -131,7 +131,7 @@ def test_a_port_in_use_keeps_one_of_three_down_and_not_the_others(cluster):
     with socket.socket() as other:
         other.bind(("127.0.0.1", meta(cluster).port))
         other.listen()
-        troubles = cluster._cannot_start(cluster.file.of(METASERVER))
+        troubles = cluster.cannot_start(cluster.file.of(METASERVER))
         assert list(troubles) == ["meta-1"]
         assert str(meta(cluster).port) in troubles["meta-1"].message
         cluster._check_majority(troubles, ["meta-2", "meta-3"])
