@@ -93,7 +93,8 @@ class Server:
 
     def __init__(self) -> None:
         self.streams: WeakSet[Stream] = WeakSet()
-        self._callers: WeakSet[Caller] = WeakSet()
+        self._callers: set[Caller] = set()
+        """Not weak: a caller that is still open at the end of a run must be closed."""
         self._ready = trio.Event()
         self._crash: Exception | None = None
 
@@ -109,6 +110,7 @@ class Server:
     async def reach(self) -> Caller:
         """Connect."""
         caller = Caller(await self._network.connect(ADDRESS))
+        self._callers = {one for one in self._callers if one.stream._socket.fileno() >= 0}
         self._callers.add(caller)
         return caller
 
