@@ -4,6 +4,7 @@ from ..fs.errors import Code, TideError
 from ..fs.labels import check_labels
 from ..fs.limits import MIB
 from ..fs.log import LEVELS
+from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.process.config import Config, Size
 from .storage.journal_format import RECORD_MAX_BYTES
 from .storage.store import SEGMENT_BYTES
@@ -24,6 +25,8 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
     """What it may fail together with, such as ``rack=a`` (`fs/labels.py`)."""
     log_level: str = "info"
+    metrics: str = ""
+    """The address of the HTTP endpoint for Prometheus; empty: there is none."""
     identity: str = ""
     """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
@@ -41,6 +44,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("data", bool(self.data), "must name a folder"),
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
+            ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
             ("access", bool(self.identity) or not self.access, "goes with identity"),
             (

@@ -16,6 +16,7 @@ from ..fs.rpc.peer import Handler, Peer, serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
 from .leader_fence import TermFence, load_term_fence
+from .monitor import export_metrics
 from .registration import Reporter
 from .replication.peers import PeerPool
 from .requests import Service
@@ -111,6 +112,8 @@ async def _serve(
             tasks.start_soon(reporter.run, place, store, fence, service.handle)
             if config.scrub:
                 tasks.start_soon(scrub, store, config.scrub)
+            if config.metrics:
+                tasks.start_soon(export_metrics, config, ports, service, store.space)
             log.info("listening on %s", ", ".join(addresses))
             task_status.started(addresses)
             await stopping.wait()

@@ -40,6 +40,7 @@ from ..fs.messages.chunk import (
     WriteChunk,
 )
 from ..fs.messages.hello import METASERVER
+from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
 from .chunk_summaries import fingerprints, stored_ranges
@@ -81,6 +82,7 @@ class Service:
         on_chunk_changed: Callable[[int], None],
         capabilities: CapabilityCheck | None = None,
     ) -> None:
+        self.meter: RequestMeter | None = None
         self._server = server
         self._folder = folder
         self._store = store
@@ -122,6 +124,8 @@ class Service:
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
         """The request handler of all connections."""
+        if self.meter is not None:
+            self.meter.begin(incoming)
         unread = self._store.table.unindexed
         if unread and not unread.isdisjoint(_handles_of(incoming.request)):
             return self._dispatch_when_indexed(incoming)

@@ -182,7 +182,9 @@ async def open_client(
         overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
-        ports, servers or meta, connections, identity.host, paces=mode.sessions or claims
+        *(ports, servers or meta, connections, identity.host),
+        paces=mode.sessions or claims,
+        meter=meta.transfer_meter,
     )
     tasks.start_soon(chunks.run)
     environment = Environment(

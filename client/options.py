@@ -13,6 +13,7 @@ from ..fs.limits import (
     KERNEL_READ_AHEAD_BYTES,
     SOFT_TIMEOUT_MS,
 )
+from ..fs.metrics.address import MetricsAddress, parse_metrics_address
 from ..fs.process.quantities import format_size, parse_duration, parse_size
 from .modes import DEFAULT_MODE, Mode, mode_named
 
@@ -76,6 +77,8 @@ class MountOptions(NamedTuple):
     rootcontext: str = ""
     on_conflict: tuple[str, ...] = ()
     """Mode coda: the program to run for conflicts, with its first arguments."""
+    metrics: MetricsAddress | None = None
+    """The address of the HTTP endpoint for Prometheus."""
 
 
 class SnapshotName(NamedTuple):
@@ -216,6 +219,9 @@ OPTIONS: dict[str, _Option] = {
     ),
     "writeback": _Option(
         "write_back", _on_or_off, None, "on (default), or off: each change is durable at once"
+    ),
+    "metrics": _Option(
+        "metrics", parse_metrics_address, None, "serve metrics over HTTP at HOST:PORT or PORT"
     ),
     "ro": _Option("read_only", None, True, "nothing can be changed"),
     "rw": _Option("read_only", None, False, "the contrary (default)"),

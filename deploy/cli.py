@@ -44,6 +44,7 @@ COMMANDS = {
     "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
     "clients": (".commands.clients", "List the clients of a cluster, or evict one"),
     "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),
+    "top": (".commands.top", "Show operations, bytes and latency by client and by volume, live"),
     "why": (
         ".commands.why",
         "Show what a mount has cached about a file, and how long that is valid",

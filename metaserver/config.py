@@ -22,6 +22,7 @@ from ..fs.limits import (
 )
 from ..fs.log import LEVELS
 from ..fs.messages.places import ServerPlace
+from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.process.config import Config, Duration, Size
 from .storage.log_format import CLUSTER_ID_MAX_BYTES
 
@@ -52,6 +53,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     replicas: int = REPLICAS_DEFAULT
     """For a cluster that this start formats. Later the state has it."""
     log_level: str = "info"
+    metrics: str = ""
+    """The address of the HTTP endpoint for Prometheus; empty: there is none."""
     identity: str = ""
     """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
@@ -90,6 +93,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:7000"),
             ("replicas", 0 < self.replicas <= REPLICAS_MAX, f"must be 1 to {REPLICAS_MAX}"),
             ("replicas_min", self.replicas_min > 0, "must be at least 1"),
+            ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
             ("access", bool(self.identity) or not self.access, "goes with identity"),
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),

@@ -14,6 +14,7 @@ from ..fs.access.guard import Guard
 from ..fs.discovery.remembered import MemberMemory
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
+from ..fs.metrics.endpoint import serve_metrics
 from ..fs.ports import Ports
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
@@ -31,6 +32,7 @@ from .replication.start import start_driver
 from .replication.upgrade import Upgrade
 from .service.admission import Admission
 from .service.member_status import MemberView
+from .service.monitoring.monitor import Monitor
 from .service.router import Router
 from .service.term import Term
 from .storage.data_folder import open_folder
@@ -153,8 +155,10 @@ class _Node:
         if access is not None:
             self._admission = Admission(config.cluster, driver, self._transport, access)
             self._guard = Guard(config.cluster, ports.clock, self._admission.access)
+        self._monitor = Monitor(config, ports, driver, self._view)
         self._router = Router(
-            driver, self._transport, receiver, self._view, ports.clock, self._admission
+            *(driver, self._transport, receiver, self._view, ports.clock, self._admission),
+            monitor=self._monitor,
         )
 
     async def start(self, listeners: Sequence[Listener]) -> None:
@@ -176,6 +180,9 @@ class _Node:
             self._nursery.start_soon(self._admission.run)
         for listener in listeners:
             self._nursery.start_soon(self._serve, listener)
+        if address := self._config.metrics:
+            network = self._ports.network
+            self._nursery.start_soon(serve_metrics, network, address, self._monitor.samples)
 
     async def _remember_members(self, memory: MemberMemory, addresses: MemberAddresses) -> None:
         """Store the members outside of the data directory: commands need them if that is lost."""

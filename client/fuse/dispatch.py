@@ -84,6 +84,7 @@ class Dispatcher:
         self.tables = {0: operations.by_opcode}
         """By the number of the caching mode (`nodeids.py`)."""
         self._counted, self._waited = operations.counters.operations, operations.counters.waited
+        self._counters = operations.counters
         self._give_back = give_back
         self.waiting: dict[int, _Waiting] = {}
         """The unanswered requests, by their numbers."""
@@ -168,6 +169,9 @@ class Dispatcher:
 
     def _end(self, waiting: _Waiting) -> None:
         del self.waiting[waiting.header[UNIQUE]]
+        if (timings := self._counters.timings) is not None:
+            waited_s = trio.current_time() - waiting.began_s
+            timings.waits.observe(NAMES[waiting.header[OPCODE]], waited_s)
         if waiting.operation.keeps_buffer:
             self._give_back(waiting.buffer)
 

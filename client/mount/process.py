@@ -41,6 +41,7 @@ from ..wholefile.cache_dir import cache_folder, folder_of
 from . import sd_notify
 from .clients import Clients
 from .control import Control
+from .monitor import export_metrics
 from .notices import Notices, log_other_caches
 from .point import check_machine, free_point
 from .progress import Progress
@@ -130,6 +131,10 @@ async def _mount_and_serve(
         clients = Clients(own, open_in, is_hard=request.options.timeout_ms is None)
         progress = Progress(clients)
         nursery.start_soon(progress.report_forever)
+        if (address := request.options.metrics) is not None:
+            nursery.start_soon(
+                export_metrics, RealNetwork(), str(address), clients, identity.host, request.point
+            )
 
         def ready() -> None:
             nursery.start_soon(notices.run)  # the command may read the mount

@@ -61,6 +61,7 @@ from .future import Future, resolved
 from .interface import MetaServers, Rest
 from .local_chunks import LocalChunks
 from .pace import Pace
+from .transfer_meter import LOCAL_READ, TransferMeter
 
 log = logging.getLogger(__name__)
 
@@ -85,10 +86,12 @@ class ChunkClient:
         host: str,
         *,
         paces: bool = False,
+        meter: TransferMeter | None = None,
     ) -> None:
         """``paces``: transfers with other machines follow the rate of the link (`pace.py`). That
         splits writes, so it is for clients whose writes others see only after a Commit."""
         self._paces = paces
+        self._meter = meter or TransferMeter(ports.clock, metaservers.counters)
         self._uplinks: dict[int, Pace] = {}
         self._downlinks: dict[int, Pace] = {}
         self._ports = ports
@@ -187,8 +190,11 @@ class ChunkClient:
     ) -> Future[Sequence[Buffer]] | None:
         """The same without a task, from this machine's disk or from the first replica; None when it
         is not connected."""
+        began_ns = self._meter.begin()
         here = self._local.read(place.handle, version, offset, length)
         if here is not None:
+            if began_ns is not None:
+                self._meter.end(began_ns, LOCAL_READ, place.handle, len(here))
             return resolved(lambda: _exactly(length, memoryview(here)))
         replica = self._in_order(place)[0] if place.replicas else None
         peer = None if replica is None else self._connections.now(replica)
@@ -209,7 +215,7 @@ class ChunkClient:
 
         self._metaservers.counters.asks(request)
         timeout_ms = CALL_TIMEOUT_MS if len(place.replicas) == 1 else READ_HEDGE_MS
-        peer.post(request, timeout_ms=timeout_ms, done=landed)
+        peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), landed))
         return result.add_step(lambda data: _exactly(length, data), None)
 
     def _locate(self, peer: Peer, place: ChunkPlace, version: int) -> None:
@@ -334,8 +340,9 @@ class ChunkClient:
                 done(None)
 
         self._metaservers.counters.asks(request)
+        timed = self._meter.timed(request, buffers, landed)
         peer.post(
-            request, payload=buffers, mutation=mutation, timeout_ms=WRITE_TIMEOUT_MS, done=landed
+            request, payload=buffers, mutation=mutation, timeout_ms=WRITE_TIMEOUT_MS, done=timed
         )
         return True
 
@@ -360,7 +367,7 @@ class ChunkClient:
                 done(None)
 
         self._metaservers.counters.asks(request)
-        take = Replies(len(peers), landed).take
+        take = Replies(len(peers), self._meter.timed(request, buffers, landed)).take
         for replica, peer in zip(place.replicas, peers, strict=True):
             peer.post(
                 request,
@@ -612,9 +619,13 @@ class ChunkClient:
             peer = await self._connections.to(replica)
             try:
                 self._metaservers.counters.asks(request)
-                return await peer.exchange(
+                began_ns = self._meter.begin()
+                answer = await peer.exchange(
                     request, payload=buffers, mutation=mutation, timeout_ms=timeout_ms
                 )
+                if began_ns is not None:
+                    self._meter.answered(began_ns, request, buffers, answer[1])
+                return answer
             except TideError as error:
                 failure = error
 

@@ -4,6 +4,18 @@ from collections import Counter
 from typing import Any
 
 from ...fs.messages.base import Request
+from ...fs.metrics.latencies import Latencies
+
+
+class Timings:
+    """What only a mount with a metrics endpoint measures. ``waits``: the kernel's requests that
+    had to wait. ``transfers`` and the bytes: operations on chunks."""
+
+    def __init__(self) -> None:
+        self.waits = Latencies()
+        self.transfers = Latencies()
+        self.read_bytes = 0
+        self.written_bytes = 0
 
 
 class Counters:
@@ -20,6 +32,7 @@ class Counters:
         self.waited: Counter[str] = Counter()
         self.round_trips: Counter[str] = Counter()
         self.recalls = 0
+        self.timings: Timings | None = None
         self.delta_saved_bytes = {"upload": 0, "fetch": 0}
 
     def asks(self, request: Request[Any]) -> None:

@@ -21,6 +21,7 @@ from ...fs.limits import CALL_TIMEOUT_MS, RECALL_PATIENCE_MS, SESSION_KEEPALIVE_
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession
+from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.messages.promises import Downgrade, Downgraded
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
@@ -101,6 +102,10 @@ class LinkEvents(Protocol):
 
     def downgraded(self) -> list[int]:
         """Exclusive promises become shared ones; the inodes of those that stay."""
+        ...
+
+    def transfers(self) -> Transfers:
+        """The reply to ``GetTransfers``."""
         ...
 
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
@@ -242,6 +247,9 @@ class LinkKeeper:
     def _handle(self, incoming: Incoming) -> Awaitable[None] | None:
         if isinstance(incoming.request, Downgrade):
             incoming.reply(Downgraded(self._events.downgraded()))
+            return None
+        if isinstance(incoming.request, GetTransfers):
+            incoming.reply(self._events.transfers())
             return None
         received = incoming.peer, incoming.request.METHOD, pack(incoming.request)
         done = self._answering.get(received)

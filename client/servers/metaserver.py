@@ -28,6 +28,7 @@ from ...fs.limits import FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request
 from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
+from ...fs.messages.monitoring import Transfers
 from ...fs.messages.promises import Recall
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
@@ -39,6 +40,7 @@ from .retry import time_limit
 from .retryable_errors import MAYBE_DONE, PATIENT, is_change, opened_inode, opens, without_promise
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable, session_expired
+from .transfer_meter import TransferMeter
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +67,7 @@ class MetaClient:
         self._nursery: trio.Nursery | None = None
         self._closed = False
         self.counters = counters or Counters()
+        self.transfer_meter = TransferMeter(ports.clock, self.counters)
         self.session = 0
         """The id of the latest session; 0 before the first one."""
         self.recalls = 0
@@ -286,6 +289,10 @@ class MetaClient:
         """The exclusive promises that stay, while the others become shared ones."""
         self.recalls += 1
         return [] if self._events is None else self._events.downgraded()
+
+    def transfers(self) -> Transfers:
+        """The operations on chunks since the leader last asked."""
+        return self.transfer_meter.take()
 
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
         """A notice, or a request."""

@@ -1,58 +1,84 @@
-"""The metrics of all metaservers in the text format of Prometheus, version 0.0.4.
+"""The metrics of the cluster and its metaservers in the text format of Prometheus, version 0.0.4.
 
-Their meaning is described in docs/operations.md.
+Their meaning is described in docs/monitoring.md.
 """
 
 import json
-from contextlib import suppress
 from typing import NamedTuple
 
 import trio
 
-from ...fs.errors import TideError
+from ...fs.codec import decode
+from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
+from ...fs.messages.monitoring import GetSamples, Sample
 from ...fs.messages.raft import GetMetrics
-from .group_view import GroupObserver, GroupView
+from ...fs.metrics.catalog import PREFIX, help_of, labelled, type_of
 from .rpc_client import RpcClient
 from .target import Target
 
-PREFIX = "tidefs_"
-COUNTER = "_total"
-"""The end of the names of counters, which grow while their process runs."""
-
 
 class MemberMetrics(NamedTuple):
-    """The metrics of one member; ``values`` is None when it did not answer."""
+    """The replies of one member. ``values`` is None when it did not answer. ``warning``: why it has
+    values but no ``samples``."""
 
     server: int
     name: str
     values: list[tuple[str, float]] | None
+    samples: list[Sample]
+    warning: str = ""
 
 
 async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
     """Ask all known members in parallel."""
-    observer = target.observer(client)
-    return await _of_all(target, observer, await observer.observe())
-
-
-async def _of_all(target: Target, observer: GroupObserver, view: GroupView) -> list[MemberMetrics]:
+    members = [one for one in (await target.observer(client).observe()).members if one.server]
     found: dict[int, MemberMetrics] = {}
 
-    async def of_one(server: int, addresses: list[str]) -> None:
-        values = None
-        with suppress(TideError):  # it is reported as down
-            values = (await observer.client.ask(addresses, GetMetrics())).values
-        found[server] = MemberMetrics(server, target.names().get(server, ""), values)
+    async def ask(server: int, addresses: list[str]) -> None:
+        found[server] = await _ask(target, client, server, addresses)
 
     async with trio.open_nursery() as nursery:
-        for one in view.members:
-            if one.server:
-                nursery.start_soon(of_one, one.server, one.addresses)
-    return [found[one.server] for one in view.members if one.server]
+        for one in members:
+            nursery.start_soon(ask, one.server, one.addresses)
+    return [found[one.server] for one in members]
+
+
+async def _ask(
+    target: Target, client: RpcClient, server: int, addresses: list[str]
+) -> MemberMetrics:
+    name = target.names().get(server, "")
+    try:
+        values = (await client.ask(addresses, GetMetrics())).values
+    except TideError:  # it is reported as down
+        return MemberMetrics(server, name, None, [])
+    try:
+        _, payload = await client.exchange(addresses, GetSamples())
+        return MemberMetrics(server, name, values, decode(list[Sample], payload))
+    except TideError as error:
+        reason = "upgrade it" if error.code is Code.UNKNOWN_METHOD else str(error)
+        warning = f"{target.name_of(server)} reports no storage or latency metrics: {reason}"
+        return MemberMetrics(server, name, values, [], warning)
 
 
 def prometheus_text(members: list[MemberMetrics]) -> str:
-    """One line for each metric of each member, grouped by name."""
+    """The lines of all metrics, grouped by name."""
+    from ...fs.metrics.exposition import exposition  # noqa: PLC0415 (see that module)
+
+    samples: list[Sample] = []
+    of_cluster: list[Sample] = []
+    # If the leader changes meanwhile, two members report the cluster: the later term counts.
+    for one in sorted(members, key=lambda one: dict(one.values or []).get("raft_term", 0)):
+        own = [sample for sample in one.samples if "server" in sample.labels]
+        samples += labelled(own, name=one.name) if one.name else own
+        of_cluster = [
+            sample for sample in one.samples if "server" not in sample.labels
+        ] or of_cluster
+    return _text_of_values(members) + b"".join(exposition(of_cluster + samples)).decode()
+
+
+def _text_of_values(members: list[MemberMetrics]) -> str:
+    """Scripts may rely on the released form of these lines. ``prometheus_client`` would reorder
+    their labels, and write integers as ``1.0`` or ``1e+06``."""
     samples: dict[str, list[str]] = {"up": []}
     for one in members:
         labels = f'server="{server_name(ServerId(one.server))}"'
@@ -60,12 +86,14 @@ def prometheus_text(members: list[MemberMetrics]) -> str:
             labels += f",name={json.dumps(one.name, ensure_ascii=False)}"
         samples["up"].append(f"{{{labels}}} {int(one.values is not None)}")
         for name, value in one.values or []:
-            samples.setdefault(name, []).append(f"{{{labels}}} {_number(value)}")
+            samples.setdefault(name.removeprefix(PREFIX), []).append(
+                f"{{{labels}}} {_number(value)}"
+            )
     lines: list[str] = []
     for name, values in samples.items():
-        full = name if name.startswith(PREFIX) else PREFIX + name
-        lines.append(f"# TYPE {full} {'counter' if name.endswith(COUNTER) else 'gauge'}")
-        lines += [full + value for value in values]
+        lines.append(f"# HELP {PREFIX}{name} {help_of(name)}")
+        lines.append(f"# TYPE {PREFIX}{name} {type_of(name)}")
+        lines += [PREFIX + name + value for value in values]
     return "\n".join(lines) + "\n"
 
 

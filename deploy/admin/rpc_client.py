@@ -52,6 +52,11 @@ class RpcClient:
         peer = await self._reach(addresses, min(timeout_ms, ASK_TIMEOUT_MS))
         return await peer.call(request, timeout_ms=timeout_ms)
 
+    async def exchange(self, addresses: Sequence[str], request: Request[R]) -> tuple[R, memoryview]:
+        """Like ``ask``; also returns the payload of the reply."""
+        peer = await self._reach(addresses, ASK_TIMEOUT_MS)
+        return await peer.exchange(request, timeout_ms=ASK_TIMEOUT_MS)
+
     async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
         failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
         with trio.move_on_after(timeout_ms / 1000):

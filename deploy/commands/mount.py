@@ -41,6 +41,7 @@ from ..console import say
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import open_cluster, resolved
 from ..local_cluster.folder import is_cluster, os_failures
+from ..local_cluster.metrics_ports import unusable_warning
 from ..local_cluster.mount_refs import REFS_FOLDER, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
@@ -169,6 +170,8 @@ def _options(
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     if warning := fallback_warning(options):
+        say(warning)
+    if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
         say(warning)
     for command in options.on_conflict[:1]:
         # The mount runs the command in the root directory.

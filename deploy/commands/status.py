@@ -42,7 +42,7 @@ from ..local_cluster.mount_refs import live_refs
     "--metrics",
     "as_metrics",
     is_flag=True,
-    help="Print the metrics of each metaserver in the text format of Prometheus.",
+    help="Print the metrics of the cluster and its metaservers in the format of Prometheus.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
@@ -67,6 +67,8 @@ def _print_metrics(target: Target) -> Exit:
     """Print the metrics; members that do not answer are in them, too."""
     members = run_with_client(target.way, lambda client: metrics.collect(target, client))
     click.echo(metrics.prometheus_text(members), nl=False)
+    for warning in filter(None, (one.warning for one in members)):
+        click.echo(warning, err=True)
     answered = any(one.values is not None for one in members)
     return Exit.OK if answered else Exit.UNREACHABLE
 

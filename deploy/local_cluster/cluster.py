@@ -23,6 +23,7 @@ from ..exits import Exit, Failure
 from . import access, data_folders
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
 from .folder import Say, find_cluster, os_failures, write_safely
+from .metrics_ports import metrics_addresses, unusable_warning
 from .processes import (
     Spawned,
     is_server_process,
@@ -168,6 +169,10 @@ class Cluster:
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
+        endpoints = metrics_addresses(self.folder, self.file)
+        for name in (member.name for member in missing if member.name in endpoints):
+            if warning := unusable_warning(name, endpoints[name]):
+                say(warning)
         failures |= wait_ready(self.launch(missing), say)
         names = [member.name for member in missing if member.name not in failures]
         self._check_majority(failures, [*running, *names])
@@ -358,6 +363,8 @@ class Cluster:
             if member.labels:
                 values["labels"] = member.labels
             values |= self.file.chunkserver
+        if endpoint := metrics_addresses(self.folder, self.file).get(member.name):
+            values["metrics"] = str(endpoint)
         lines = ["# Written at each start from ../cluster.toml: change that file instead."]
         lines += toml_lines(values)
         if member.role == METASERVER:

@@ -271,7 +271,7 @@ class TransferLeadership(Request[Done]):
 
 
 class Metrics(Message):
-    """Metrics by name; docs/operations.md has their meaning."""
+    """Metrics by name; docs/monitoring.md has their meaning."""
 
     values: list[tuple[str, float]]
 

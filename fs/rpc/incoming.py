@@ -25,6 +25,8 @@ class Incoming(msgspec.Struct, eq=False):
     payload: memoryview
     mutation: Mutation | None
     peer: "Peer"
+    on_answer: "Callable[[Incoming, Message | TideError, Sequence[Buffer]], None] | None" = None
+    """Called with the outcome and the payload of an answer (`fs/metrics/request_meter.py`)."""
 
     @property
     def is_notice(self) -> bool:
@@ -34,10 +36,14 @@ class Incoming(msgspec.Struct, eq=False):
     def reply(self, message: Message, payload: Sequence[Buffer] = ()) -> None:
         """Answer the request. Ignored when the connection is closed, or after another answer."""
         self.peer._answer(self._number, message, payload)
+        if self.on_answer is not None:
+            self.on_answer(self, message, payload)
 
     def fail(self, error: TideError) -> None:
         """Answer with an error."""
         self.peer._fail(self._number, error)
+        if self.on_answer is not None:
+            self.on_answer(self, error, ())
 
 
 Handler = Callable[[Incoming], Awaitable[None] | None]

@@ -94,6 +94,11 @@ class TlsNetwork:
         return _TlsListener(listener, self._credentials.context(is_server=True), self._refusal)
 
 
+def without_tls(network: Network) -> Network:
+    """The network below TLS, for a port that does not speak the protocol of the cluster."""
+    return network._inner if isinstance(network, TlsNetwork) else network
+
+
 class _TlsListener:
     def __init__(self, inner: Listener, context: ssl.SSLContext, refusal: bytes) -> None:
         self._inner = inner

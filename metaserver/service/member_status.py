@@ -94,7 +94,7 @@ class MemberView:
         )
 
     def metrics(self) -> Metrics:
-        """Of this process; docs/operations.md says what each is."""
+        """Of this process; `fs/metrics/catalog.py` says what each is."""
         core, totals = self._driver.core, self._driver.state.totals
         behind = [core.next_index - 1 - found.match_index for found in core.progress().values()]
         age_ns = self._clock.wall_ns() - self._checkpointer.checkpoint_ns

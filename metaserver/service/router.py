@@ -17,6 +17,7 @@ from ...fs.messages.access import Enrol, GetAuthority, Identify
 from ...fs.messages.base import Done, Request
 from ...fs.messages.check import CheckState, RepairState, StateRepaired
 from ...fs.messages.hello import METASERVER
+from ...fs.messages.monitoring import GetActivity, GetSamples
 from ...fs.messages.raft import (
     ChangeMembers,
     Configuration,
@@ -42,6 +43,7 @@ from ..replication.reconfiguration_plan import name_of
 from ..state.read_requests import READS
 from .admission import Admission
 from .member_status import MemberView
+from .monitoring.monitor import Monitor
 from .state_check import StateChecks
 from .term import Term
 
@@ -62,10 +64,14 @@ class Router:
         view: MemberView,
         clock: Clock,
         admission: Admission | None = None,
+        *,
+        monitor: Monitor,
     ) -> None:
         self._driver = driver
         self._transport = transport
         self._view = view
+        self._monitor = monitor
+        self._meter = monitor.requests
         self._audit = Audit(clock)
         self.state_checks = StateChecks(driver)
         self._term: Term | None = None
@@ -77,6 +83,8 @@ class Router:
         self._local: dict[type[Request[Any]], Callable[[Incoming], Answering]] = {
             GetMember: self._get_member,
             GetMetrics: self._get_metrics,
+            GetSamples: monitor.answer_samples,
+            GetActivity: self._get_activity,
             GetDigest: self._get_digest,
             Greet: transport.greeted,
             GetClusterVersion: transport.tell_version,
@@ -98,6 +106,8 @@ class Router:
 
     def handle(self, incoming: Incoming) -> Answering:
         """Answer a request, now or later. The handler for the RPC shell."""
+        if self._meter.is_on:
+            self._meter.begin(incoming)
         if type(incoming.request) in ACTS:
             self._audit.asked(incoming.peer, self._name_of(incoming.peer), incoming.request)
         local = self._local.get(type(incoming.request))
@@ -129,6 +139,7 @@ class Router:
     def begin_term(self, term: Term) -> None:
         """This term answers requests from now on."""
         self._term = term
+        self._monitor.set_term(term)
         self._leads.set()
 
     async def wait_leading(self) -> None:
@@ -138,6 +149,7 @@ class Router:
     async def end_term(self) -> None:
         """The term is over: clients and chunkservers are to look for the next leader."""
         self._term = None
+        self._monitor.set_term(None)
         while self._handing_over:
             await self._handed_over.wait()
         self._announce_members()  # this one may have been removed
@@ -245,6 +257,10 @@ class Router:
         return term.during(
             _done(incoming, term.reconfiguration.change(incoming.request, incoming.peer))
         )
+
+    def _get_activity(self, incoming: Incoming) -> Awaitable[None]:
+        term = self._leading()
+        return term.during(self._monitor.answer_activity(incoming, term))
 
     async def _repair_state(self, incoming: Incoming) -> None:
         assert isinstance(incoming.request, RepairState)

@@ -35,6 +35,7 @@ class Term:
         self._driver = driver
         self._leader = Leader(config, ports, driver, driver.state, number, view.recalls, view)
         self.service = Service(self._leader, view)
+        self.leader = self._leader
         self.corrections = self._leader.corrections
         self.reconfiguration = Reconfiguration(driver, ports.clock, config.server)
         self._requests: dict[trio.CancelScope, None] = {}  # in the order in which they came

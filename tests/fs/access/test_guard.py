@@ -15,7 +15,7 @@ from tidefs.fs.access.rights import (
     OF_THE_UNLIMITED,
 )
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, chunk, locks, meta, promises, raft
+from tidefs.fs.messages import access, chunk, locks, meta, monitoring, promises, raft
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports.network import STRANGER, Speaker
@@ -31,6 +31,7 @@ BETWEEN_SERVERS = {
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
 TO_CLIENTS = {locks.LocksGranted, promises.Recall, promises.Downgrade, raft.MembersAre}
+TO_CLIENTS |= {monitoring.GetTransfers}
 for _module in pkgutil.iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{_module.name}")
 

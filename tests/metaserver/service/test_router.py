@@ -6,8 +6,11 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.hello import Hello
+from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
+from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.raft.contract import Role
+from tidefs.metaserver.service.monitoring.monitor import Monitor
 from tidefs.metaserver.service.router import Router
 
 
@@ -85,7 +88,9 @@ def driver(cluster):
 
 @pytest.fixture
 def router(driver):
-    return Router(driver, FakeGroup(), FakeReceiver(), FakeView(), RealClock())
+    config = MetaserverConfig(cluster="c", server=1, data="data", listen=[])
+    monitor = Monitor(config, Ports(RealClock(), None, None, None), driver, FakeView())
+    return Router(driver, FakeGroup(), FakeReceiver(), FakeView(), RealClock(), monitor=monitor)
 
 
 GET = meta.GetAttributes(1)

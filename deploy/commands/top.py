@@ -1,0 +1,176 @@
+"""``tidefs top``: operations, bytes and latency by client and by volume, live."""
+
+import itertools
+import json
+import shutil
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import click
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.monitoring import Activity, GetActivity
+from ...fs.process.quantities import format_size, parse_duration
+from ..admin.activity import ActivityWatch, Interval
+from ..admin.group_view import RETRYABLE
+from ..admin.leader_client import LeaderClient
+from ..admin.rpc_client import RpcClient, run_with_client
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import count, on_one_line, say, table
+from ..exits import Exit, Failure
+
+INTERVAL_MIN_MS = 100
+RATES = ["META OPS/S", "META MS", "DATA OPS/S", "DATA MS", "READ/S", "WRITTEN/S"]
+HOME_AND_CLEAR = "\x1b[H\x1b[J"
+
+Rates = dict[str, Any]
+
+
+@click.command(
+    help="Show operations, bytes and mean latency by client and by volume, until interrupted.\n\n"
+    "META: metadata operations on the leader. DATA: operations on chunks. Operations that a client"
+    " serves from its cache are not shown. The command needs unlimited access."
+    f"\n\nSOURCE is {HELP}."
+)
+@click.argument("source", metavar="SOURCE")
+@click.option("--interval", default="2s", metavar="DURATION", help="Of a report (default: 2s).")
+@click.option(
+    "--count", "reports", type=click.IntRange(min=1), metavar="N", help="Exit after N reports."
+)
+@click.option("--once", is_flag=True, help="Exit after one report; same as --count 1.")
+@click.option("--json", "as_json", is_flag=True, help="Print each report as one line of JSON.")
+def top(source: str, interval: str, reports: int | None, once: bool, as_json: bool) -> None:
+    """On a terminal, each report of an endless run replaces the previous one."""
+    if once and reports not in (None, 1):
+        raise Failure(Exit.USAGE, "--once and --count exclude each other")
+    reports = 1 if once else reports
+    seconds, target = _seconds(interval), Target(source)
+    if target.cluster is not None and not (
+        target.cluster.running() or target.cluster.file.elsewhere
+    ):
+        raise Failure(
+            Exit.UNREACHABLE, f"{target.name} does not run: `tidefs up {target.name}` starts it"
+        )
+
+    def show(measured: Interval) -> None:
+        if as_json:
+            click.echo(json.dumps(measured.as_builtins()))
+        elif reports is None and sys.stdout.isatty():
+            columns, rows = shutil.get_terminal_size()
+            screen = [line[:columns] for line in lines(target.name, measured, rows - 1)]
+            click.echo(HOME_AND_CLEAR + "\n".join(screen))
+        else:
+            click.echo("\n".join([*lines(target.name, measured), ""]))
+
+    try:
+        run_with_client(target.way, lambda client: _watch(target, client, seconds, reports, show))
+    except KeyboardInterrupt:
+        if reports is not None:
+            raise
+    except BaseExceptionGroup as group:
+        if group.subgroup(BrokenPipeError) is None:  # else the reader has left, as head(1) does
+            raise
+
+
+def _seconds(text: str) -> float:
+    try:
+        interval_ms = parse_duration(text)
+    except TideError as error:
+        raise Failure(Exit.USAGE, f"--interval: {error.detail}") from None
+    if interval_ms < INTERVAL_MIN_MS:
+        raise Failure(Exit.USAGE, f"--interval: must be at least {INTERVAL_MIN_MS}ms")
+    return interval_ms / 1000
+
+
+async def _watch(
+    target: Target,
+    client: RpcClient,
+    seconds: float,
+    reports: int | None,
+    show: Callable[[Interval], None],
+) -> None:
+    """An endless run that has begun outlasts any outage; other runs fail without a leader."""
+    leader, is_patient = LeaderClient(target.observer(client)), False
+
+    async def ask() -> Activity:
+        nonlocal is_patient
+        while True:
+            try:
+                activity = await leader.ask(GetActivity())
+            except TideError as error:
+                if error.code is Code.UNKNOWN_METHOD:
+                    raise TideError(
+                        Code.NOT_SUPPORTED,
+                        "the leader runs a release without `tidefs top`: upgrade the metaservers",
+                    ) from None
+                if not is_patient or error.code not in RETRYABLE:
+                    raise
+                say(f"waiting for a leader: {error.detail}")
+                await trio.sleep(seconds)
+            else:
+                is_patient = reports is None
+                return activity
+
+    watch = ActivityWatch(ask)
+    for _ in itertools.islice(itertools.count(), reports):
+        show(await watch.measure(seconds))
+
+
+def lines(source: str, interval: Interval, height: int | None = None) -> list[str]:
+    """A report as text, in at most ``height`` lines."""
+    report = interval.as_builtins()
+    text = [f"{on_one_line(source)}: the last {interval.seconds:.1f} s"]
+    if interval.interrupted:
+        text.append("the leader has changed: a part of the interval was not measured")
+    if interval.unreported:
+        sessions = count(len(interval.unreported), "session")
+        text.append(f"the data operations of {sessions} of an older release are not shown")
+    if not interval.rows:
+        return [*text, "no client is active"]
+    clients = [[*_client(one), *_rates(one)] for one in report["clients"]]
+    volumes = [[on_one_line(one["volume"] or "-"), *_rates(one)] for one in report["volumes"]]
+    if height is not None:
+        free = max(4, height - len(text) - 4)  # each table has an empty line and a heading
+        volumes = _first(volumes, max(free // 2, free - len(clients)))
+        clients = _first(clients, free - len(volumes))
+    return [
+        *text,
+        "",
+        *table([["HOST", "SESSION", *RATES], *clients]),
+        "",
+        *table([["VOLUME", *RATES], *volumes]),
+    ]
+
+
+def _first(rows: list[list[str]], most: int) -> list[list[str]]:
+    if len(rows) <= most:
+        return rows
+    return [*rows[: most - 1], [f"({len(rows) - most + 1:,} more)", *[""] * (len(rows[0]) - 1)]]
+
+
+def _client(one: Rates) -> list[str]:
+    if one["session"] is None:
+        return ["(others)", "-"]
+    return [on_one_line(one["host"]) or "-", str(one["session"])]
+
+
+def _rates(one: Rates) -> list[str]:
+    return [
+        _operations(one["metadata_ops_per_s"]),
+        _latency(one["metadata_latency_ms"]),
+        _operations(one["data_ops_per_s"]),
+        _latency(one["data_latency_ms"]),
+        format_size(one["read_bytes_per_s"]),
+        format_size(one["written_bytes_per_s"]),
+    ]
+
+
+def _operations(rate: float) -> str:
+    return f"{rate:.1f}" if 0 < rate < 10 else f"{rate:,.0f}"
+
+
+def _latency(mean_ms: float | None) -> str:
+    return "-" if mean_ms is None else f"{mean_ms:,.2f}"

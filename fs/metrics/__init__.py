@@ -1,0 +1,1 @@
+"""Metrics of a process: their catalog, their measurement, and the HTTP endpoint."""

@@ -1,0 +1,1 @@
+"""What a metaserver reports to monitoring: metrics, and the activity of clients."""
