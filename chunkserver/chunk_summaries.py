@@ -8,10 +8,10 @@ from ..fs.errors import Code, TideError
 from ..fs.fingerprints import SEED_END, Segment, cut
 from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES
 from ..fs.messages.chunk import GetFingerprints
-from .storage.store import Store
+from .disks.stores import Stores
 
 
-async def fingerprints(store: Store, request: GetFingerprints) -> list[Segment]:
+async def fingerprints(store: Stores, request: GetFingerprints) -> list[Segment]:
     """The segments of the range, as far as the chunk goes. INVALID, NOT_SUPPORTED."""
     offset, length = request.offset, request.length
     if not (0 <= length <= FINGERPRINTED_MAX_BYTES and 0 <= offset <= CHUNK_BYTES - length):
@@ -21,11 +21,11 @@ async def fingerprints(store: Store, request: GetFingerprints) -> list[Segment]:
     return await cut(partial(store.read, request.handle), offset, offset + length, request.seed)
 
 
-async def stored_ranges(store: Store, handle: int) -> list[tuple[int, int]]:
+async def stored_ranges(store: Stores, handle: int) -> list[tuple[int, int]]:
     """The runs of blocks that are not holes."""
-    with await store.table.load(handle) as chunk:
-        async with chunk.lock:  # writes at older versions are complete
-            sums = list(chunk.sums)
+    # With the lock, writes at older versions are complete.
+    async with store.loaded(handle) as chunk, chunk.lock:
+        sums = list(chunk.sums)
     found, start = [], 0
     for is_stored, run in groupby(sums, key=bool):
         end = start + len(list(run)) * BLOCK_BYTES

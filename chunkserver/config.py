@@ -5,6 +5,7 @@ from ..fs.labels import check_labels
 from ..fs.limits import MIB
 from ..fs.log import LEVELS
 from ..fs.metrics.address import FORMS, is_metrics_address
+from ..fs.messages.disks import DISKS_MAX
 from ..fs.process.config import Config, Size
 from .storage.journal_format import RECORD_MAX_BYTES
 from .storage.store import SEGMENT_BYTES
@@ -21,7 +22,11 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     host: str = ""
     """The name of this machine: processes on it connect by the ``unix:`` addresses."""
     capacity: Size | None = None
-    """The largest part of the disk that the server uses; without it, the whole disk."""
+    """The largest part of each disk that the server uses; without it, the whole disk."""
+    disks: tuple[str, ...] = ()
+    """Further directories for chunks, beside ``data``."""
+    disk_table: str = ""
+    """A file outside the disks that lists them; by default beside the configuration file."""
     labels: tuple[str, ...] = ()
     """What it may fail together with, such as ``rack=a`` (`fs/labels.py`)."""
     log_level: str = "info"
@@ -42,6 +47,8 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("cluster", bool(self.cluster), "must be the id of the cluster"),
             ("server", 0 < self.server < 1 << 63, "must be between 1 and 2^63 - 1"),
             ("data", bool(self.data), "must name a folder"),
+            ("disks", all(one.startswith("/") for one in self.disks), "must be absolute paths"),
+            ("disks", len(self.disks) < DISKS_MAX, f"must be fewer than {DISKS_MAX}"),
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
             ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),

@@ -12,9 +12,9 @@ import trio
 
 from ..fs.errors import TideError
 from ..fs.messages.chunk import ReportBad
+from .disks.stores import Stores
 from .storage.chunk import DamagedError
 from .storage.scrub import damaged_blocks
-from .storage.store import Store
 
 TELL_AGAIN_S = 60.0
 """A damaged block may be read many times until its replica is replaced."""
@@ -57,7 +57,7 @@ class DamageReports:
             self._suspects[block.handle] = None
             self._suspected.set()
 
-    async def complete(self, store: Store) -> None:
+    async def complete(self, stores: Stores) -> None:
         """For ever: find the other damaged blocks of the same chunks."""
         while True:
             await self._suspected.wait()
@@ -65,7 +65,8 @@ class DamageReports:
             while self._suspects:
                 self._reading = next(iter(self._suspects))
                 try:
-                    await damaged_blocks(store, self._reading)
+                    async with stores.using(self._reading) as store:
+                        await damaged_blocks(store, self._reading)
                 except TideError as error:
                     log.info("chunk %016x was not read to its end: %s", self._reading, error)
                 del self._suspects[self._reading]

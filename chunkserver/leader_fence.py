@@ -1,7 +1,7 @@
 """The term fence: requests of a metaserver count only if it leads in the highest known term.
 
-The highest term is stored on disk. So a leader of an earlier term is refused after a restart, too:
-it may be cut off from its group and not know that another one leads.
+The highest term is stored on each disk. So a leader of an earlier term is refused after a restart,
+too: it may be cut off from its group and not know that another one leads.
 """
 
 import logging
@@ -11,12 +11,8 @@ from contextlib import contextmanager
 import trio
 
 from ..fs.errors import Code, TideError
-from ..fs.ports.disk import Disk
-from ..fs.ports.replace_file import replace_file
 from ..fs.rpc.peer import Peer
-
-TERM = "term"
-_MAX_BYTES = 32
+from .disks.server_files import TERM, ServerFiles
 
 log = logging.getLogger(__name__)
 
@@ -24,9 +20,9 @@ log = logging.getLogger(__name__)
 class TermFence:
     """``term`` is the highest term of a leader that this server registered with."""
 
-    def __init__(self, disk: Disk, term: int = 0) -> None:
+    def __init__(self, files: ServerFiles, term: int = 0) -> None:
         self.term = term
-        self._disk = disk
+        self._files = files
         self._leader: Peer | None = None
         self._registering: Peer | None = None
         self._registered = trio.Event()
@@ -67,7 +63,7 @@ class TermFence:
             )
         if term > self.term:
             try:
-                await replace_file(self._disk, TERM, [b"%d\n" % term])
+                await self._files.write(TERM, b"%d\n" % term)
             except TideError as error:  # a chunkserver with a full disk still serves reads
                 log.warning(
                     "term %d is not stored, and known until the next start only: %s", term, error
@@ -76,16 +72,12 @@ class TermFence:
         self._leader = peer
 
 
-async def load_term_fence(disk: Disk) -> TermFence:
+async def load_term_fence(files: ServerFiles) -> TermFence:
     """The fence with the term that was stored last."""
-    if not disk.exists(TERM):
-        return TermFence(disk)
-    file = disk.open(TERM)
     try:
-        text = await file.read(0, _MAX_BYTES)
-    finally:
-        file.close()
-    if not text.strip().isdigit():
-        log.warning("%s holds %r, not a number: leaders of any term are accepted", TERM, text)
-        return TermFence(disk)
-    return TermFence(disk, int(text))
+        return TermFence(files, await files.read_highest(TERM) or 0)
+    except TideError as error:
+        if error.code is not Code.CORRUPT:
+            raise
+        log.warning("%s: leaders of any term are accepted", error.detail)
+        return TermFence(files)

@@ -1,4 +1,4 @@
-"""One chunkserver on given ports: opens the data folder, composes the parts, listens."""
+"""One chunkserver on given ports: opens the disks, composes the parts, listens."""
 
 import logging
 from collections.abc import Callable
@@ -10,20 +10,21 @@ from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.places import ServerPlace
 from ..fs.ports import Ports
+from ..fs.ports.directories import Directories
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer, serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
-from .leader_fence import TermFence, load_term_fence
+from .disks.administration import DiskAdministration
+from .disks.disk_set import DiskSet, DiskSetup
+from .leader_fence import load_term_fence
 from .monitor import export_metrics
 from .registration import Reporter
 from .replication.peers import PeerPool
 from .requests import Service
-from .storage.format import open_folder
-from .storage.scrub import scrub
-from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, Store, run_inline
-from .write_floor import WriteFloor, load_write_floor
+from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, run_inline
+from .write_floor import load_write_floor
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +36,7 @@ async def run_node(
     pid: int = 0,
     files_max: int = OPEN_FILES_MAX,
     run_blocking: RunBlocking = run_inline,
+    directories: Directories | None = None,
     stopping: trio.Event | None = None,
     task_status: trio.TaskStatus[list[str]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -42,28 +44,23 @@ async def run_node(
 
     Cancellation has the effect of a kill. ``task_status`` is started with the addresses as soon as
     the server listens. TideError: FOREIGN_FOLDER or CORRUPT for the data folder, INVALID for an
-    address that cannot be listened on, DEVICE_ERROR when the journal cannot be synced.
+    address that cannot be listened on, DEVICE_ERROR when no disk is left.
+    ``ports.disk`` is the data folder; further disks need ``directories``.
     """
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     settings = Settings(config.server, config.capacity, config.journal_segment, files_max)
-    await open_folder(ports.disk, identity, settings, config.data)
-    until = trio.Event() if stopping is None else stopping
-    fence = await load_term_fence(ports.disk)
-    floor = await load_write_floor(ports.disk)
-    capabilities = CapabilityCheck() if config.identity else None
-    reporter = Reporter(
-        ports, identity, config.metaservers, pid, floor, capabilities, labels=config.labels
+    setup = DiskSetup(
+        *(identity, settings, config.data, config.disks, config.disk_table, config.scrub),
+        *(directories, run_blocking),
     )
-    store = Store(ports.disk, ports.clock, settings, reporter.block_damaged, run_blocking)
+    disks = DiskSet(setup, ports)
+    until = trio.Event() if stopping is None else stopping
     try:
         async with trio.open_nursery() as keeper:
-            await keeper.start(store.run)
-            await _serve(
-                *(config, ports, capabilities, identity, store, fence, floor, reporter),
-                until,
-                task_status,
-            )
-            store.stop()
+            await keeper.start(disks.run)
+            await _serve(config, ports, identity, pid, disks, until, task_status)
+            await disks.stop()
+            keeper.cancel_scope.cancel()
     except* TideError as group:
         raise first_error(group) from None
     log.info("everything is on stable storage")
@@ -72,15 +69,22 @@ async def run_node(
 async def _serve(
     config: ChunkserverConfig,
     ports: Ports,
-    capabilities: CapabilityCheck | None,
     identity: Identity,
-    store: Store,
-    fence: TermFence,
-    floor: WriteFloor,
-    reporter: Reporter,
+    pid: int,
+    disks: DiskSet,
     stopping: trio.Event,
     task_status: trio.TaskStatus[list[str]],
 ) -> None:
+    fence = await load_term_fence(disks.files)
+    floor = await load_write_floor(disks.files)
+    administration, store = DiskAdministration(disks), disks.stores
+    await administration.add_configured()
+    if disks.has_table:
+        await disks.files.spread()
+    capabilities = CapabilityCheck() if config.identity else None
+    reporter = Reporter(
+        ports, identity, config.metaservers, pid, disks, floor, capabilities, labels=config.labels
+    )
     listeners: list[Listener] = []
     try:
         for address in config.listen:
@@ -91,7 +95,7 @@ async def _serve(
             peers = PeerPool(ports, identity, config.host, tasks)
             service = Service(
                 config.server,
-                config.data,
+                administration,
                 store,
                 fence,
                 floor,
@@ -110,8 +114,6 @@ async def _serve(
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(reporter.run, place, store, fence, service.handle)
-            if config.scrub:
-                tasks.start_soon(scrub, store, config.scrub)
             if config.metrics:
                 tasks.start_soon(export_metrics, config, ports, service, store.space)
             log.info("listening on %s", ", ".join(addresses))

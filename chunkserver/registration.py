@@ -18,14 +18,16 @@ from ..fs.discovery.remembered import MemberMemory
 from ..fs.errors import Code, TideError
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
+from ..fs.messages.disks import ReportDisks
 from ..fs.messages.places import ServerPlace
 from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
 from .capabilities import CapabilityCheck
 from .damage import DamageReports
+from .disks.disk_set import DiskSet, Observer
+from .disks.stores import Stores
 from .leader_fence import TermFence
-from .storage.store import Store
 from .write_floor import WriteFloor
 
 log = logging.getLogger(__name__)
@@ -45,6 +47,7 @@ class Reporter:
         identity: Identity,
         metaservers: Sequence[str],
         pid: int,
+        disks: DiskSet,
         floor: WriteFloor,
         capabilities: CapabilityCheck | None = None,
         *,
@@ -61,8 +64,8 @@ class Reporter:
         self._changed_chunks: dict[int, None] = {}
         self._wake = trio.Event()
         self._damage = DamageReports(self._wake_up)
-        self.block_damaged = self._damage.found
-        """A block does not match its checksum: report it."""
+        self._disks = disks
+        disks.observe(Observer(self._damage.found, self.chunk_changed, self._wake_up))
 
     # --- what to report ------------------------------------------------------------------------
 
@@ -78,7 +81,7 @@ class Reporter:
     # --- the connection to the leader ----------------------------------------------------------
 
     async def run(
-        self, place: ServerPlace, store: Store, fence: TermFence, handler: Handler
+        self, place: ServerPlace, store: Stores, fence: TermFence, handler: Handler
     ) -> None:
         """Run until cancelled. ``handler`` answers the requests of the metaserver."""
         members = Members(self._metaservers, place.host)
@@ -95,7 +98,9 @@ class Reporter:
                 registration = await search.find(register)
                 tasks.start_soon(self._wake_when_closed, registration.peer)
                 try:
-                    await self._keep_informed(registration, store)
+                    while True:
+                        await self._keep_informed(registration, store)
+                        registration = await self._register(registration.peer, place, store, fence)
                 except TideError as error:
                     registration.peer.close(str(error))
                     log.warning("the connection ended: %s", error)
@@ -105,7 +110,7 @@ class Reporter:
         self._wake.set()
 
     async def _register(
-        self, peer: Peer, place: ServerPlace, store: Store, fence: TermFence
+        self, peer: Peer, place: ServerPlace, store: Stores, fence: TermFence
     ) -> _Registration:
         total_bytes, free_bytes = store.space()
         with fence.registering(peer):
@@ -125,14 +130,17 @@ class Reporter:
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 
-    async def _keep_informed(self, registration: _Registration, store: Store) -> None:
-        """Send reports and heartbeats until the leader cannot be reached: TideError."""
+    async def _keep_informed(self, registration: _Registration, store: Stores) -> None:
+        """Send reports and heartbeats until the leader cannot be reached: TideError. Return when
+        replicas have appeared or disappeared with a disk: only a new registration reports that."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._changed_chunks.clear()
         self._sends_time = True
         self._damage.begin()
         listed: set[int] | None = set()
-        while True:
+        changes = store.changes
+        while store.changes == changes:
+            await self._report_disks(peer, store)
             if listed is not None:
                 listed = await self._report_all(peer, store, listed, pause_s)
             await self._report_changes(peer, store)
@@ -142,26 +150,43 @@ class Reporter:
             await self._send_heartbeat(peer, store)
 
     async def _report_all(
-        self, peer: Peer, store: Store, listed: set[int], pause_s: float
+        self, peer: Peer, store: Stores, listed: set[int], pause_s: float
     ) -> set[int] | None:
         """Report all indexed chunks except those in ``listed``, which were reported before.
 
         A server with many chunks serves while it still reads their headers. Returns the chunks that
         were reported so far, or None when the report is complete.
         """
-        complete = store.inventory.complete.is_set()
-        handles = sorted(store.table.index.keys() - listed)
+        complete = store.is_indexed
+        handles = sorted(store.handles() - listed)
         next_beat = trio.current_time() + pause_s
         for start in range(0, max(len(handles), complete), REPORT_CHUNKS_PER_MESSAGE):
             some = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
             last = complete and start + len(some) == len(handles)
+            if store.creation_floor is None:  # the leader must hear of the failed disk first
+                return listed
             await peer.call(ReportChunks(store.reports(some), last))
             if trio.current_time() >= next_beat:
                 await self._send_heartbeat(peer, store)
                 next_beat = trio.current_time() + pause_s
         return None if complete else listed.union(handles)
 
-    async def _send_heartbeat(self, peer: Peer, store: Store) -> None:
+    async def _report_disks(self, peer: Peer, store: Stores) -> None:
+        if not self._disks.has_table:
+            return
+        changes, after_loss = store.changes, store.creation_floor is None
+        try:
+            version = (await peer.call(ReportDisks(self._disks.status(), after_loss))).version
+        except TideError as error:
+            if error.code in (Code.BUSY, Code.UNAVAILABLE):
+                return  # repeated with the next heartbeat
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            version = 0  # a leader of release 0.2
+        if after_loss and store.changes == changes:
+            store.creation_floor = version
+
+    async def _send_heartbeat(self, peer: Peer, store: Stores) -> None:
         total_bytes, free_bytes = store.space()
         wall_ns = self._ports.clock.wall_ns() if self._sends_time else 0
         try:
@@ -180,7 +205,7 @@ class Reporter:
             if self._capabilities is not None:
                 self._capabilities.still_valid()
 
-    async def _report_changes(self, peer: Peer, store: Store) -> None:
+    async def _report_changes(self, peer: Peer, store: Stores) -> None:
         while (report := self._damage.take()) is not None:
             try:
                 await peer.call(report)

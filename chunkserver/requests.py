@@ -39,11 +39,15 @@ from ..fs.messages.chunk import (
     SyncChunk,
     WriteChunk,
 )
+from ..fs.messages.disks import ApplyToDisk, GetDisks
 from ..fs.messages.hello import METASERVER
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
 from .chunk_summaries import fingerprints, stored_ranges
+from .disks.administration import DiskAdministration
+from .disks.read_all import read_all
+from .disks.stores import Stores
 from .leader_fence import TermFence
 from .replication.assemble_chunk import assemble_chunk
 from .replication.clone_chunk import Committing, clone_chunk
@@ -53,8 +57,7 @@ from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
 from .storage.chunk_format import DATA_START, digest_of
-from .storage.read_all import read_all
-from .storage.store import Store, stale_version
+from .storage.store import stale_version
 from .write_floor import WriteFloor
 
 log = logging.getLogger(__name__)
@@ -67,14 +70,13 @@ FINGERPRINTINGS_MAX = 4
 
 
 class Service:
-    """Dispatches requests. ``folder``: of the store. ``on_chunk_changed``: the metaserver must hear
-    of this chunk."""
+    """Dispatches requests. ``on_chunk_changed``: the metaserver must hear of this chunk."""
 
     def __init__(
         self,
         server: int,
-        folder: str,
-        store: Store,
+        disks: DiskAdministration,
+        store: Stores,
         fence: TermFence,
         floor: WriteFloor,
         peers: PeerPool,
@@ -84,7 +86,7 @@ class Service:
     ) -> None:
         self.meter: RequestMeter | None = None
         self._server = server
-        self._folder = folder
+        self._disks = disks
         self._store = store
         self._fence = fence
         self._floor = floor
@@ -120,21 +122,23 @@ class Service:
             ReadAll: self._read_all,
             SetKeys: self._set_keys,
             SetWriteFloor: self._set_write_floor,
+            GetDisks: self._get_disks,
+            ApplyToDisk: self._apply_to_disk,
         }
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
         """The request handler of all connections."""
         if self.meter is not None:
             self.meter.begin(incoming)
-        unread = self._store.table.unindexed
-        if unread and not unread.isdisjoint(_handles_of(incoming.request)):
+        store = self._store
+        if store.has_unindexed and any(map(store.is_unindexed, _handles_of(incoming.request))):
             return self._dispatch_when_indexed(incoming)
         return self._handlers.get(type(incoming.request), self._from_leader)(incoming)
 
     async def _dispatch_when_indexed(self, incoming: Incoming) -> None:
         """Read the headers of the chunks that the request names, then dispatch it."""
         for handle in _handles_of(incoming.request):
-            await self._store.inventory.load(ChunkHandle(handle))
+            await self._store.index(handle)
         answer = self._handlers.get(type(incoming.request), self._from_leader)(incoming)
         if answer is not None:
             await answer
@@ -163,6 +167,13 @@ class Service:
         assert isinstance(request, SetWriteFloor)
         await self._floor.set(request.version)
         incoming.reply(Done())
+
+    async def _get_disks(self, incoming: Incoming) -> None:
+        incoming.reply(self._disks.listing())
+
+    async def _apply_to_disk(self, incoming: Incoming) -> None:
+        assert isinstance(incoming.request, ApplyToDisk)
+        incoming.reply(await self._disks.apply(incoming.request))
 
     # --- bytes ---------------------------------------------------------------------------------
 
@@ -193,8 +204,9 @@ class Service:
         request = incoming.request
         assert isinstance(request, LocateChunk)
         self._recent_version(request.handle, request.version)
-        with await self._store.table.load(request.handle) as chunk:
-            found = ChunkFile(f"{self._folder}/{chunk.path}", DATA_START, chunk.length)
+        async with self._store.loaded(request.handle) as chunk:
+            path = f"{self._store.of(request.handle).path}/{chunk.path}"
+            found = ChunkFile(path, DATA_START, chunk.length)
             incoming.reply(found, [chunk.sums.tobytes()])
 
     async def _sync(self, incoming: Incoming) -> None:
@@ -267,7 +279,7 @@ class Service:
         assert isinstance(request, SetVersion)
         if request.cut > CHUNK_BYTES:
             raise TideError(Code.INVALID, f"a cut at {request.cut} is behind the chunk's end")
-        entry = self._store.table.entry(request.handle)
+        entry = self._store.entry(request.handle)
         await self._store.set_version(
             request.handle, request.version_min, request.version, request.cut
         )
@@ -282,10 +294,10 @@ class Service:
         version = self._recent_version(request.handle, request.version)
         if version != request.version:
             raise stale_version(request.handle, version, f"{request.version:x}")
-        with await self._store.table.load(request.handle) as chunk:
-            async with chunk.lock:  # writes at older versions are complete
-                lost = self._store.lost(request.handle)
-                incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
+        # With the lock, writes at older versions are complete.
+        async with self._store.loaded(request.handle) as chunk, chunk.lock:
+            lost = self._store.lost(request.handle)
+            incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
 
     async def _fetch_ahead(self, incoming: Incoming) -> None:
         request = incoming.request
@@ -300,9 +312,9 @@ class Service:
         request = incoming.request
         assert isinstance(request, DigestChunk)
         self._recent_version(request.handle, request.version)
-        with await self._store.table.load(request.handle) as chunk:
-            async with chunk.lock:  # writes at older versions are complete
-                incoming.reply(ChunkDigest(digest_of(chunk.sums)))
+        # With the lock, writes at older versions are complete.
+        async with self._store.loaded(request.handle) as chunk, chunk.lock:
+            incoming.reply(ChunkDigest(digest_of(chunk.sums)))
 
     async def _read_all(self, incoming: Incoming) -> None:
         request = incoming.request

@@ -2,9 +2,11 @@
 
 import os
 import resource
+from functools import partial
 
 import click
 import trio
+from msgspec.structs import replace
 
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
@@ -12,6 +14,7 @@ from ..fs.log import set_up
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
+from ..fs.ports.directories_real import RealDirectories
 from ..fs.ports.disk_real import RealDisk
 from ..fs.ports.network_real import RealNetwork
 from ..fs.ports.randomness import RealRandomness
@@ -51,19 +54,24 @@ async def _run_server(config_path: str) -> None:
     set_up(config.log_level)
     use_memory_freely()
     allow_many_files()
-    with locked(config.data, CHUNKSERVER):
-        ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
-        if config.identity:
-            ports, _ = secured(ports, config.identity, RealDisk(config.access or config.identity))
-        stopping = trio.Event()
-        try:
-            async with trio.open_nursery() as nursery:
-                await nursery.start(stop_at_signal, stopping.set)
-                addresses = await nursery.start(_run_node, config, ports, stopping)
-                tell_ready(config.ready_file, addresses)
-                await stopping.wait()
-        except* TideError as group:
-            raise first_error(group) from None
+    config = _with_table_file(config, config_path)
+    ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
+    if config.identity:
+        ports, _ = secured(ports, config.identity, RealDisk(config.access or config.identity))
+    stopping = trio.Event()
+    try:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(stop_at_signal, stopping.set)
+            addresses = await nursery.start(_run_node, config, ports, stopping)
+            tell_ready(config.ready_file, addresses)
+            await stopping.wait()
+    except* TideError as group:
+        raise first_error(group) from None
+
+
+def _with_table_file(config: ChunkserverConfig, config_path: str) -> ChunkserverConfig:
+    table_file = config.disk_table or f"{config_path.removesuffix('.toml')}.disks"
+    return replace(config, disk_table=os.path.abspath(table_file))
 
 
 async def _run_node(
@@ -81,6 +89,7 @@ async def _run_node(
         pid=os.getpid(),
         files_max=files_max,
         run_blocking=trio.to_thread.run_sync,
+        directories=RealDirectories(partial(locked, role=CHUNKSERVER)),
         stopping=stopping,
         task_status=task_status,
     )

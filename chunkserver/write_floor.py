@@ -17,11 +17,7 @@ import trio
 
 from ..fs.errors import Code, TideError
 from ..fs.limits import SESSION_LEASE_MS
-from ..fs.ports.disk import Disk
-from ..fs.ports.replace_file import replace_file
-
-FLOOR = "floor"
-_MAX_BYTES = 32
+from .disks.server_files import FLOOR, ServerFiles
 
 log = logging.getLogger(__name__)
 
@@ -29,9 +25,9 @@ log = logging.getLogger(__name__)
 class WriteFloor:
     """That of one chunkserver."""
 
-    def __init__(self, disk: Disk, version: int | None = None) -> None:
+    def __init__(self, files: ServerFiles, version: int | None = None) -> None:
         """``version`` None: no leader has registered this chunkserver yet."""
-        self._disk = disk
+        self._files = files
         self._version = version
         self._heard_s = float("-inf")
         self._commits: set[trio.Event] = set()
@@ -49,8 +45,8 @@ class WriteFloor:
         """Take no more writes at this version or an older one. It is on stable storage when this
         returns, and no clone that the former floor allowed is still to replace a chunk."""
         if self._version is None or version > self._version:
-            await replace_file(self._disk, FLOOR, [b"%d\n" % version])
-            self._version = version
+            await self._files.write(FLOOR, b"%d\n" % version)
+            self._version = max(version, self._version or 0)
         for commit in list(self._commits):
             await commit.wait()
 
@@ -91,15 +87,6 @@ def in_snapshot(handle: int, version: int) -> TideError:
     )
 
 
-async def load_write_floor(disk: Disk) -> WriteFloor:
+async def load_write_floor(files: ServerFiles) -> WriteFloor:
     """The floor that was stored last. CORRUPT: it cannot be read."""
-    if not disk.exists(FLOOR):
-        return WriteFloor(disk)
-    file = disk.open(FLOOR)
-    try:
-        text = await file.read(0, _MAX_BYTES)
-    finally:
-        file.close()
-    if not text.strip().isdigit():
-        raise TideError(Code.CORRUPT, f"{FLOOR} holds {text!r}, not a number")
-    return WriteFloor(disk, int(text))
+    return WriteFloor(files, await files.read_highest(FLOOR))

@@ -75,6 +75,7 @@ COMMANDS = {
         ".commands.chunkserver",
         "Show chunkservers; add, drain or remove them; --config FILE: run one in the foreground",
     ),
+    "disk": (".commands.disk", "Show the disks of chunkservers; add, drain or remove them"),
     "metaserver": ("..metaserver.server", "Run one metaserver in the foreground"),
 }
 """The module of each subcommand, and its line in ``tidefs --help``, which imports none."""

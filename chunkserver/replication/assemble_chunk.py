@@ -14,8 +14,8 @@ from ...fs.errors import Code, TideError
 from ...fs.fingerprints import SEED_END, new_digest
 from ...fs.limits import ASSEMBLED_PARTS_MAX, CHUNK_BYTES, CONTAINER_PIECE_BYTES
 from ...fs.messages.chunk import AssembleChunk
+from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store
 from ..validation import check_new_chunk, check_sources
 from .clone_chunk import Committing, Read, check_version, make_chunk, readers
 from .peers import PeerPool
@@ -24,19 +24,19 @@ log = logging.getLogger(__name__)
 
 
 async def assemble_chunk(
-    store: Store, peers: PeerPool, server: int, request: AssembleChunk, committing: Committing
+    store: Stores, peers: PeerPool, server: int, request: AssembleChunk, committing: Committing
 ) -> None:
     """Make the new chunk on this ``server``, on stable storage. LAYOUT_CHANGED when the sources do
     not have the expected bytes; other errors as for a clone."""
     _check(request)
     check_version(store, request.handle, request.version)
-    store.check_room(sum(part.length for part in request.parts))
+    room_bytes = sum(part.length for part in request.parts)
     sources = [
         readers(store, peers, server, source.handle, source.version, source.replicas)
         for source in request.sources
     ]
-    fill = partial(_fill, store, request, sources)
-    await make_chunk(store, request.handle, request.version, fill, committing)
+    fill = partial(_fill, request, sources)
+    await make_chunk(store, request.handle, request.version, room_bytes, fill, committing)
 
 
 def _check(request: AssembleChunk) -> None:
@@ -62,15 +62,12 @@ def _check(request: AssembleChunk) -> None:
         end = part.offset + part.length
 
 
-async def _fill(
-    store: Store, request: AssembleChunk, sources: list[list[Read]], staged: StagedChunk
-) -> None:
+async def _fill(request: AssembleChunk, sources: list[list[Read]], staged: StagedChunk) -> None:
     size = CONTAINER_PIECE_BYTES
     digest = new_digest(request.seed)
     piece, piece_start = bytearray(), 0
 
     def add_piece() -> None:
-        store.check_room(len(piece))
         staged.add(memoryview(bytes(piece)))
 
     for part in request.parts:

@@ -17,8 +17,9 @@ from ...fs.limits import CHUNK_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import CloneChunk, ReadChunk
 from ...fs.messages.places import ServerPlace
+from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store, stale_version
+from ..storage.store import stale_version
 from ..validation import check_new_chunk, check_places
 from .peers import PeerPool
 
@@ -35,7 +36,7 @@ OF_THE_CLONE = frozenset({Code.NO_SPACE, Code.BUSY})
 
 
 async def clone_chunk(
-    store: Store,
+    store: Stores,
     peers: PeerPool,
     server: int,
     request: CloneChunk,
@@ -51,9 +52,10 @@ async def clone_chunk(
     source = request.source_handle, request.source_version, request.sources
     for read in readers(store, peers, server, *source):
         try:
-            store.check_room(_room_bytes(store, request))
-            fill = partial(_fill, store, request, read)
-            return await make_chunk(store, request.handle, request.version, fill, committing)
+            fill, room_bytes = partial(_fill, request, read), _room_bytes(store, request)
+            return await make_chunk(
+                store, request.handle, request.version, room_bytes, fill, committing
+            )
         except TideError as error:
             if error.code in OF_THE_CLONE:
                 raise
@@ -64,7 +66,7 @@ async def clone_chunk(
     raise last
 
 
-def _check(store: Store, request: CloneChunk) -> None:
+def _check(store: Stores, request: CloneChunk) -> None:
     if not 0 <= request.length <= CHUNK_BYTES:
         raise TideError(Code.INVALID, f"a clone of {request.length} bytes of a chunk")
     check_new_chunk(request.handle, request.version)
@@ -74,7 +76,7 @@ def _check(store: Store, request: CloneChunk) -> None:
     check_version(store, request.handle, request.version)
 
 
-def check_version(store: Store, handle: int, version: int) -> None:
+def check_version(store: Stores, handle: int, version: int) -> None:
     """Only a grant raises the version of a chunk."""
     here = store.version(handle)
     if here is not None and here != version:
@@ -82,7 +84,12 @@ def check_version(store: Store, handle: int, version: int) -> None:
 
 
 def readers(
-    store: Store, peers: PeerPool, server: int, handle: int, version: int, places: list[ServerPlace]
+    store: Stores,
+    peers: PeerPool,
+    server: int,
+    handle: int,
+    version: int,
+    places: list[ServerPlace],
 ) -> list[Read]:
     """The named replicas, this server first. Other replicas may have lost bytes in a crash."""
     return [
@@ -93,7 +100,7 @@ def readers(
     ]
 
 
-async def _read(store: Store, handle: int, version_min: int, offset: int, length: int) -> Buffer:
+async def _read(store: Stores, handle: int, version_min: int, offset: int, length: int) -> Buffer:
     version = store.version(handle)
     if version is None:
         raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
@@ -108,21 +115,22 @@ async def _fetch(
     return (await peers.exchange(place, ReadChunk(handle, version, offset, length)))[1]
 
 
-def _room_bytes(store: Store, request: CloneChunk) -> int:
+def _room_bytes(store: Stores, request: CloneChunk) -> int:
     """An upper limit for the bytes that the clone stores."""
-    source = store.table.entry(request.source_handle)
+    source = store.entry(request.source_handle)
     return request.length if source is None else min(request.length, source.stored_bytes)
 
 
 async def make_chunk(
-    store: Store,
+    store: Stores,
     handle: int,
     version: int,
+    room_bytes: int,
     fill: Callable[[StagedChunk], Awaitable[None]],
     committing: Committing,
 ) -> int:
     """Make a chunk on stable storage with the bytes that ``fill`` adds; its digest."""
-    staged = store.stage(ChunkHandle(handle), ChunkVersion(version))
+    staged = store.stage(ChunkHandle(handle), ChunkVersion(version), room_bytes)
     try:
         await fill(staged)
         digest = staged.digest()
@@ -135,11 +143,10 @@ async def make_chunk(
         staged.close()
 
 
-async def _fill(store: Store, request: CloneChunk, read: Read, staged: StagedChunk) -> None:
+async def _fill(request: CloneChunk, read: Read, staged: StagedChunk) -> None:
     for offset in range(0, request.length, PIECE_BYTES):
         wanted = min(PIECE_BYTES, request.length - offset)
         piece = memoryview(await read(offset, wanted))[:wanted]
-        store.check_room(len(piece))
         staged.add(piece)
         if len(piece) < wanted:
             return  # the rest is a hole

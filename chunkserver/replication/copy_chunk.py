@@ -17,8 +17,9 @@ from ...fs.limits import CHUNK_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import ReadChunk
 from ...fs.messages.places import ServerPlace
+from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store, stale_version
+from ..storage.store import stale_version
 from .peers import PeerPool
 
 log = logging.getLogger(__name__)
@@ -37,7 +38,7 @@ Read: TypeAlias = Callable[[int, int], Awaitable[Piece]]
 
 
 async def copy_chunk(
-    store: Store,
+    store: Stores,
     peers: PeerPool,
     handle: ChunkHandle,
     version: ChunkVersion,
@@ -66,21 +67,19 @@ async def copy_chunk(
     log.info("chunk %016x was put together from %d damaged replicas", handle, len(damaged))
 
 
-async def _copy(store: Store, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
-    store.check_room(0)
+async def _copy(store: Stores, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
     staged = store.stage(handle, version)
     try:
-        await _fill(store, staged, read)
+        await _fill(staged, read)
         await staged.commit()
     finally:
         staged.close()
 
 
-async def _fill(store: Store, staged: StagedChunk, read: Read) -> None:
+async def _fill(staged: StagedChunk, read: Read) -> None:
     """Add pieces until one is shorter than requested, which is the last."""
     for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
         data, lost = await read(offset, PIECE_BYTES)
-        store.check_room(len(data))
         staged.add(memoryview(data))
         staged.lost = max(staged.lost, lost)
         if len(data) < PIECE_BYTES:
@@ -106,7 +105,7 @@ async def _fetch(
 
 
 async def _read_own(
-    store: Store, handle: ChunkHandle, version: ChunkVersion, offset: int, length: int
+    store: Stores, handle: ChunkHandle, version: ChunkVersion, offset: int, length: int
 ) -> Piece:
     """From the replica on this server."""
     data = await store.read(handle, offset, length)

@@ -16,8 +16,8 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES, KIB, MIB
 from ...fs.messages.chunk import GetBlockSums, ReadChunk
 from ...fs.messages.places import ServerPlace
+from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store
 from .peers import PeerPool
 
 PIECE_BYTES = 256 * KIB
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 class FetchedAhead:
     """The copies that wait to be completed."""
 
-    def __init__(self, store: Store, peers: PeerPool, tasks: trio.Nursery) -> None:
+    def __init__(self, store: Stores, peers: PeerPool, tasks: trio.Nursery) -> None:
         self._store = store
         self._peers = peers
         self._tasks = tasks
@@ -60,7 +60,6 @@ class FetchedAhead:
         for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
             request = ReadChunk(handle, NO_VERSION, offset, PIECE_BYTES)
             reply, data = await self._peers.exchange(source, request)
-            self._store.check_room(len(data))
             copy.add(data)
             copy.lost = max(copy.lost, reply.lost)
             if len(data) < PIECE_BYTES:

@@ -24,6 +24,7 @@ from ...fs.messages.chunk import WriteChunk, Written
 from ...fs.messages.places import ServerPlace
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
+from ..disks.stores import Stores
 from ..storage.store import Store, stale_version
 from ..validation import check_new_chunk, check_places
 from .peers import PeerPool
@@ -45,8 +46,10 @@ class _Write(msgspec.Struct, eq=False):
     waiting: list[Incoming]
     done: int = 0
     """How many of its extents are written on this server."""
+    store: Store | None = None
+    """The store that took the last of these extents."""
     needed: int = 0
-    """The journal record that must be synced before the write is acknowledged."""
+    """The journal record of ``store`` that must be synced before the write is acknowledged."""
     parts: int = 1
     under_way: int = 0
     """How many servers have been sent the write and have not answered."""
@@ -101,7 +104,7 @@ class WriteChain:
     def __init__(
         self,
         server: int,
-        store: Store,
+        stores: Stores,
         write_order: WriteOrder,
         peers: PeerPool,
         tasks: trio.Nursery,
@@ -111,7 +114,7 @@ class WriteChain:
         self._server = server
         self._check_version = check_version
         self._tasks = tasks
-        self._store = store
+        self._stores = stores
         self._write_order = write_order
         self._peers = peers
         self._replies: ReplyCache[_Write] = ReplyCache()
@@ -147,7 +150,7 @@ class WriteChain:
         self._check_version(handle, version)
         if request.fence:
             self._write_order.check_fence(handle, version, request.fence)
-        here = self._store.version(handle)
+        here = self._stores.version(handle)
         if here is None:
             self._admit_first(request, length)
         elif here > version:
@@ -159,7 +162,7 @@ class WriteChain:
                 f"chunk {handle:016x} has only version {here:x} here, the write is for {version:x}",
             )
         else:
-            self._store.check_room(length)
+            self._stores.of(handle).store.check_room(length)
         return self._write_order.take(handle, version, request.serial, request.fence)
 
     def _admit_first(self, request: WriteChunk, length: int) -> None:
@@ -171,8 +174,7 @@ class WriteChain:
                 Code.OUT_OF_ORDER,
                 f"chunk {request.handle:016x}: write {request.serial} came first",
             )
-        self._store.check_room(length)
-        self._store.create(ChunkHandle(request.handle), ChunkVersion(request.version))
+        self._stores.create(ChunkHandle(request.handle), ChunkVersion(request.version), length)
         self._write_order.begin(request.handle, request.version)
 
     # --- the rest of the chain -----------------------------------------------------------------
@@ -241,10 +243,15 @@ class WriteChain:
 
     def _try_write(self, write: _Write) -> bool:
         """``Store.write_nowait`` for all extents that are left. False: a block must be read
-        first."""
+        first, or the chunk is moving to another disk."""
         request = write.request
+        store = self._stores.writable(request.handle, request.version)
+        if store is None:
+            return False
+        if store is not write.store:  # a move has synced the earlier extents
+            write.store, write.needed = store, 0
         for offset, data in extents(request, write.data)[write.done :]:
-            needed = self._store.write_nowait(request.handle, request.version, offset, data)
+            needed = store.write_nowait(request.handle, request.version, offset, data)
             if needed is None:
                 return False
             write.needed = max(write.needed, needed)
@@ -259,26 +266,28 @@ class WriteChain:
     def _settle(self, write: _Write) -> bool:
         """Have the write acknowledged by the next sync of the journal, or at once, if that is all
         it waits for. False: ``_acknowledge`` must do it."""
-        request = write.request
+        request, store = write.request, write.store
+        assert store is not None
         synced_by: int | None = 0
         try:
             if request.sync:
-                synced_by = self._store.sync_nowait(request.handle, request.version)
+                synced_by = store.sync_nowait(request.handle, request.version)
         except TideError as error:
             write.done_here(error)
             return True
-        if synced_by is None or self._store.checkpointer.is_overloaded():
+        if synced_by is None or store.checkpointer.is_overloaded():
             return False
-        self._store.journal.when_synced(max(write.needed, synced_by), write.done_here)
+        store.journal.when_synced(max(write.needed, synced_by), write.done_here)
         return True
 
     async def _acknowledge(self, write: _Write) -> None:
         """Wait until the journal record is synced and the disk keeps up, then acknowledge."""
+        assert write.store is not None
         try:
-            await self._store.wait_synced(write.needed)
-            await self._store.checkpointer.wait_not_overloaded()
+            await write.store.wait_synced(write.needed)
+            await write.store.checkpointer.wait_not_overloaded()
             if write.request.sync:
-                await self._store.sync(write.request.handle, write.request.version)
+                await self._stores.sync(write.request.handle, write.request.version)
         except TideError as error:
             write.done_here(error)
         else:
@@ -298,7 +307,7 @@ class WriteChain:
         try:
             while not self._try_write(write):
                 offset, data = extents(write.request, write.data)[write.done]
-                await self._store.preload(write.request.handle, offset, len(data))
+                await self._stores.preload(write.request.handle, offset, len(data))
         except TideError as error:
             self._failed_here(write, error)
         else:

@@ -45,12 +45,16 @@ class OpenFiles:
     def __init__(
         self, disk: Disk, is_settled: Callable[[ChunkHandle], bool], count_max: int
     ) -> None:
-        self.count_max = max(count_max, 2 * FILES_MAX)
+        self.limit(count_max)
         self.are_too_many = False
         self._disk = disk
         self._is_settled = is_settled
         self._files: OrderedDict[ChunkHandle, File] = OrderedDict()
         self._used: dict[ChunkHandle, int] = {}
+
+    def limit(self, count_max: int) -> None:
+        """Set ``count_max``."""
+        self.count_max = max(count_max, 2 * FILES_MAX)
 
     def __len__(self) -> int:
         return len(self._files)

@@ -99,9 +99,16 @@ class Checkpointer:
     async def wait_not_overloaded(self) -> None:
         """Return as soon as the disk keeps up."""
         while self.is_overloaded():
+            self.journal.check_usable()
             self._wake.set()
             self.journal.request_sync()
             await self._progress.wait()
+
+    def abort(self, error: TideError) -> None:
+        """The disk has failed: all who wait for it get the error."""
+        self.journal.abort(error)
+        self.jobs.abort(error)
+        self._signal_progress()
 
     async def _apply_in_time(self) -> None:
         while True:

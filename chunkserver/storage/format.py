@@ -1,9 +1,11 @@
 """Opening the data folder: format an empty one, refuse one that belongs to something else."""
 
+from collections.abc import Sequence
+
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import is_ours, make_ours, not_vacant, strange_names
 from ...fs.rpc.handshake import Identity
-from .chunk_format import CHUNKS, INCOMING
+from .chunk_format import CHUNKS, INCOMING, handle_of
 from .journal_format import JOURNAL
 from .store import Settings, make_folders
 
@@ -14,15 +16,29 @@ async def open_folder(disk: Disk, identity: Identity, settings: Settings, folder
 
     FOREIGN_FOLDER says what the folder is instead; CORRUPT: its identity cannot be read.
     """
-    if await is_ours(disk, identity, folder):
-        return
+    if not await is_ours(disk, identity, folder):
+        check_vacant(disk, folder)
+        await format_folder(disk, identity, settings)
+
+
+def check_vacant(disk: Disk, folder: str) -> None:
+    """FOREIGN_FOLDER if the folder has more than an interrupted formatting leaves."""
     strange = strange_names(disk, (CHUNKS, INCOMING, JOURNAL))
     if disk.exists(CHUNKS):
         for below in disk.names(CHUNKS):
             strange += [f"{CHUNKS}/{below}/{name}" for name in disk.names(f"{CHUNKS}/{below}")]
+    for own in (JOURNAL, INCOMING):
+        if disk.exists(own):
+            strange += [f"{own}/{one}" for one in disk.names(own) if handle_of(one) is None]
     if strange:
         raise not_vacant(folder, strange)
+
+
+async def format_folder(
+    disk: Disk, identity: Identity, settings: Settings, more: Sequence[str] = ()
+) -> None:
+    """Make an empty store in a vacant folder. ``more``: further lines of its identity file."""
     if disk.exists(JOURNAL):
         disk.remove(JOURNAL)  # left by an attempt that was interrupted
     await make_folders(disk, settings)
-    await make_ours(disk, identity)
+    await make_ours(disk, identity, more)

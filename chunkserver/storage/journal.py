@@ -176,7 +176,7 @@ class Journal:
     async def wait_synced(self, sequence: int) -> None:
         """Return when record ``sequence`` and all before it are on stable storage."""
         while self.synced < sequence:
-            self._check_usable()
+            self.check_usable()
             self._sync_requested.set()
             await self._sync_done.park()
 
@@ -211,6 +211,11 @@ class Journal:
             Code.DEVICE_ERROR, f"the journal cannot be synced: {error.detail}"
         )
 
+    def abort(self, error: TideError) -> None:
+        """The disk has failed: all who wait for a sync get the error."""
+        self._failure = error
+        self._sync_ended()
+
     def _sync_ended(self) -> None:
         if self._sync_done:
             self._sync_done.unpark_all()
@@ -223,7 +228,7 @@ class Journal:
         while True:
             await self._sync_requested.wait()
             self._sync_requested = trio.Event()
-            self._check_usable()
+            self.check_usable()
             if self.synced < self.last:
                 await self._sync()
             if self.on_synced is not None:
@@ -248,7 +253,8 @@ class Journal:
             self._is_syncing = False
             self._sync_ended()
 
-    def _check_usable(self) -> None:
+    def check_usable(self) -> None:
+        """Raise the error of a failed sync."""
         if self._failure is not None:
             raise self._failure
 

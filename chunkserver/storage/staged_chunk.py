@@ -1,6 +1,7 @@
 """A staged chunk: a copy or clone in a file of its own, until it is complete."""
 
 from array import array
+from collections.abc import Callable
 
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
@@ -20,12 +21,14 @@ class StagedChunk:
         disk: Disk,
         table: ChunkTable,
         checkpointer: Checkpointer,
+        check_room: Callable[[int], object],
         handle: ChunkHandle,
         version: ChunkVersion,
     ) -> None:
         self._disk = disk
         self._table = table
         self._checkpointer = checkpointer
+        self._check_room = check_room
         self._handle = handle
         self._version = version
         self._path = f"{INCOMING}/{handle:016x}"
@@ -37,10 +40,15 @@ class StagedChunk:
         self._committing = False
         self.lost = 0
         """The newest version at which a crash may have lost bytes of the source."""
+        self.suspect = False
+        """Whether the replica is to be reported as not clean."""
+        self.on_end: Callable[[], None] | None = None
+        """Called once, when the copy is committed or given up."""
 
     def add(self, data: memoryview) -> None:
         """Append bytes. All pieces but the last consist of whole blocks. NO_SPACE."""
         assert self._length % BLOCK_BYTES == 0, "only the last piece may end within a block"
+        self._check_room(len(data))
         for start in range(0, len(data), BLOCK_BYTES):
             block = data[start : start + BLOCK_BYTES]
             if is_zero(block):
@@ -64,11 +72,10 @@ class StagedChunk:
 
     def replace(self, block: int, data: memoryview) -> None:
         """Put other bytes into a block."""
-        if is_zero(data):
-            self._sums[block] = 0
-        else:
+        is_hole = is_zero(data)
+        if self._sums[block] or not is_hole:  # a later write into a hole expects zeros in the file
             self._file.write(DATA_START + block * BLOCK_BYTES, [data])
-            self._sums[block] = block_sum(data)
+        self._sums[block] = 0 if is_hole else block_sum(data)
 
     async def sync(self) -> None:
         """Put what was added on stable storage, so that ``commit`` has less to do."""
@@ -139,7 +146,7 @@ class StagedChunk:
             floor,
             self.lost,
             clean=True,
-            suspect=False,
+            suspect=self.suspect,
             sums=self._sums,
         )
         self._file.write(0, [header.pack()])
@@ -153,14 +160,18 @@ class StagedChunk:
         chunk.length = chunk.file_length = self._length
         chunk.floor = floor
         chunk.lost = self.lost
+        chunk.suspect = self.suspect
         self._table.activate(chunk)
 
     def close(self) -> None:
         """Remove the file unless it was committed."""
-        if not self._committing:
+        if not self._committing or self._checkpointer.jobs.is_aborted:
             self._remove()
 
     def _remove(self) -> None:
+        on_end, self.on_end = self.on_end, None
+        if on_end is not None:
+            on_end()
         self._file.close()
-        if self._disk.exists(self._path):
+        if not self._checkpointer.jobs.is_aborted and self._disk.exists(self._path):
             self._disk.remove(self._path)

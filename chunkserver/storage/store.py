@@ -38,7 +38,7 @@ from .chunk_format import (
     spans,
     unpack_header,
 )
-from .chunk_table import ChunkTable
+from .chunk_table import ChunkTable, Entry
 from .durability import Checkpointer
 from .inventory import Inventory
 from .journal import Journal
@@ -154,6 +154,7 @@ class Store:
                 await self.checkpointer.checkpoint_all()
                 nursery.cancel_scope.cancel()
         finally:
+            self.checkpointer.jobs.abort(TideError(Code.UNAVAILABLE, "the store has ended"))
             self.journal.close()
             self.table.files.close_all()
 
@@ -161,7 +162,16 @@ class Store:
         """Have ``run`` write everything to stable storage and return."""
         self._stopping.set()
 
+    def abort(self, error: TideError) -> None:
+        """The disk has failed: all who wait for it get the error. ``run`` must be cancelled."""
+        self.checkpointer.abort(error)
+        self.inventory.complete.set()
+
     # --- the index -----------------------------------------------------------------------------
+
+    def entry(self, handle: int) -> Entry | None:
+        """The index entry of a chunk; None when there is no such chunk."""
+        return self.table.index.get(handle)
 
     def version(self, handle: int) -> ChunkVersion | None:
         """The version of a chunk; None when there is no such chunk."""
@@ -552,9 +562,13 @@ class Store:
 
     # --- copies --------------------------------------------------------------------------------
 
-    def stage(self, handle: ChunkHandle, version: ChunkVersion) -> StagedChunk:
-        """A chunk that is being copied to this server. It exists when it is committed."""
-        return StagedChunk(self._disk, self.table, self.checkpointer, handle, version)
+    def stage(self, handle: ChunkHandle, version: ChunkVersion, room_bytes: int = 0) -> StagedChunk:
+        """A chunk that is being copied to this server. It exists when it is committed. NO_SPACE
+        unless ``room_bytes`` are free."""
+        self.check_room(room_bytes)
+        return StagedChunk(
+            self._disk, self.table, self.checkpointer, self.check_room, handle, version
+        )
 
 
 def stale_version(handle: int, version: int, wanted: str) -> TideError:

@@ -6,7 +6,7 @@ the effect of a kill.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import trio
 
@@ -30,6 +30,10 @@ class _Job(Generic[T]):
         finally:
             self._ended.set()
 
+    def abort(self, error: TideError) -> None:
+        self._error = error
+        self._ended.set()
+
     async def wait(self) -> T:
         await self._ended.wait()
         if not self._outcome:
@@ -42,10 +46,31 @@ class Jobs:
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery | None = None
+        self._waited_for: dict[_Job[Any], None] = {}
+        self._failure: TideError | None = None
+
+    def abort(self, error: TideError) -> None:
+        """Fail all jobs, also later ones, without waiting for those that hang."""
+        self._failure = error
+        for job in self._waited_for:
+            job.abort(error)
+
+    @property
+    def is_aborted(self) -> bool:
+        return self._failure is not None
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
         """The result of ``work``, or its TideError."""
         assert self.nursery is not None, "the store is running"
+        if self._failure is not None:
+            raise self._failure
         job = _Job(work)
-        self.nursery.start_soon(job.run)
-        return await job.wait()
+        try:
+            self.nursery.start_soon(job.run)
+        except RuntimeError:  # the nursery has closed, and ``abort`` is about to be called
+            raise TideError(Code.UNAVAILABLE, "the store has ended") from None
+        self._waited_for[job] = None
+        try:
+            return await job.wait()
+        finally:
+            del self._waited_for[job]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from ..messages import access, check, chunkservers, own_snapshots, raft, snapshots, volumes
+from ..messages import access, check, chunkservers, disks, own_snapshots, raft, snapshots, volumes
 from ..messages.base import Request
 from ..messages.maintenance import StartMaintenance, StopMaintenance
 from ..messages.replica_count import SetReplicaCount
@@ -36,6 +36,7 @@ ACTS = frozenset(
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),
         *(StartMaintenance, StopMaintenance, SetReplicaCount),
+        disks.ChangeDisk,
     }
 )
 """Administrative requests."""

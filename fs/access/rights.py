@@ -13,6 +13,7 @@ from ..messages import (
     chunk,
     chunkservers,
     clients,
+    disks,
     locks,
     maintenance,
     meta,
@@ -75,6 +76,7 @@ OF_THE_UNLIMITED = frozenset(
         chunkservers.ForgetChunkservers,
         *(maintenance.ListMaintenance, maintenance.StartMaintenance, maintenance.StopMaintenance),
         replica_count.SetReplicaCount,
+        *(disks.ListDisks, disks.ChangeDisk),
     }
 )
 """What a client may not ask whose access is limited, by any option of `tidefs access add`."""
@@ -89,6 +91,7 @@ OF_CHUNKSERVERS = frozenset(
         *(raft.GetMember, chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk),
         chunk.GetBlockSums,
+        disks.ReportDisks,
     }
 )
 """What a chunkserver may ask: who has taken one over has the bytes there, but not the names."""

@@ -33,8 +33,9 @@ created files."""
 
 
 @contextmanager
-def locked(folder: str, role: str) -> Iterator[None]:
-    """Lock the data folder for this process, and make it if missing. BUSY: it is in use."""
+def locked(folder: str, role: str) -> Iterator[int]:
+    """Lock the data folder for this process, and make it if missing; the descriptor of the lock
+    file. BUSY: it is in use."""
     try:
         os.makedirs(folder, mode=0o700, exist_ok=True)
         path = os.path.join(folder, LOCK)
@@ -50,7 +51,7 @@ def locked(folder: str, role: str) -> Iterator[None]:
             raise TideError(
                 Code.BUSY, f"{folder} is in use by another {role}: stop that one first"
             ) from None
-        yield
+        yield descriptor
     finally:
         os.close(descriptor)
 

@@ -65,7 +65,7 @@ class ChunkManager:
         self.deletion = Deletion(driver, term, self.servers, self.connections)
         self.reservations = Reservations(self.servers.changed.add)
         self.handles = HandleAllocator(self._reserve_handles, HANDLES_PER_RESERVATION // 4)
-        versions = VersionCounter(term)
+        self.versions = versions = VersionCounter(term)
         self.grants = Grants(
             state,
             driver,

@@ -4,11 +4,12 @@ In memory only: chunkservers report it when they register, and whenever it chang
 2.6.2). Pure: every call is given the time.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.labels import value_of
 from ...fs.messages.chunk import ChunkReport
+from ...fs.messages.disks import FAILED, DiskStatus
 from ...fs.messages.places import ServerPlace
 from .domains import Site
 from .handle_sets import HandleSet
@@ -39,6 +40,10 @@ class Chunkserver:
         self.pid = 0
         self.total_bytes = 0
         self.free_bytes = 0
+        self.disks: Sequence[DiskStatus] = ()
+        """As last reported. Empty: it has never had a second disk."""
+        self.has_reported_disks = False
+        """Since it registered."""
         self.on_way_bytes = 0
         """What moves that are not over bring here, less what they take away."""
         self.clock_error_ns = 0
@@ -73,6 +78,11 @@ class Chunkserver:
     def is_listing(self) -> bool:
         """Whether it may hold chunks that it has not reported yet."""
         return self._reported is not None
+
+    @property
+    def has_failed_disk(self) -> bool:
+        """Whether a disk that is out of service may hold replicas."""
+        return any(disk.state == FAILED and disk.id for disk in self.disks)
 
     def may_hold(self, handle: int) -> bool:
         """Whether nothing is known yet of this chunk on this server."""
@@ -148,6 +158,7 @@ class Chunkservers:
         server.clock_error_ns = 0
         server.connected = True
         server.damaged.clear()
+        server.has_reported_disks = False
         server.begin_report()
         self.changed.update(server.replicas.handles)
         self.heartbeat(place.server, total_bytes, free_bytes, now_ns)
@@ -156,6 +167,13 @@ class Chunkservers:
         found = self._servers[server]
         found.total_bytes, found.free_bytes = total_bytes, free_bytes
         found.heard_ns = now_ns
+
+    def set_disks(self, server: int, disks: Sequence[DiskStatus]) -> bool:
+        """The state of its disks; whether ``has_failed_disk`` has changed."""
+        found = self._servers[server]
+        before = found.has_failed_disk
+        found.disks, found.has_reported_disks = disks, True
+        return found.has_failed_disk != before
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
         """A part of the list of all its chunks."""
@@ -169,6 +187,8 @@ class Chunkservers:
         for report in others:
             self.holds(server, report.handle, Replica(report.version, report.clean))
         if last:
+            if not found.has_reported_disks:
+                found.disks = ()
             self.drops_all(server, found.end_report())
 
     def disconnected(self, server: int, now_ns: int) -> None:

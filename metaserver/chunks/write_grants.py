@@ -268,7 +268,10 @@ class Grants:
         return not self._servers.holders(handle) and self.have_all_reported()
 
     def have_all_reported(self) -> bool:
-        """Whether all chunkservers of the cluster are up and have reported what they hold."""
+        """Whether all chunkservers of the cluster are up and have reported what they hold. A failed
+        disk has not."""
+        if any(server.has_failed_disk for server in self._servers.all()):
+            return False
         known = {record.server for record in self._state.servers() if record.role == CHUNKSERVER}
         known.update(server.server for server in self._servers.all())
         return bool(known) and self._servers.have_reported(known)

@@ -25,6 +25,7 @@ from ...fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ...fs.messages.clients import EvictClient, ListClients
+from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
@@ -47,6 +48,7 @@ from .clients import ClientAdministration
 from .cluster_status import space, status
 from .compound import Execution, parse
 from .incidents import Incident
+from .disks import DiskRequests
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .member_status import MemberView
@@ -104,6 +106,7 @@ class Service:
         administration = ChunkserverAdministration(leader)
         maintenance = MaintenanceMode(leader)
         self._clients = ClientAdministration(leader)
+        disks = DiskRequests(leader)
         self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
@@ -147,6 +150,9 @@ class Service:
             StartMaintenance: lambda request, caller: maintenance.start(request),
             StopMaintenance: lambda request, caller: maintenance.stop(request),
             SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
+            ListDisks: lambda request, caller: disks.list_all(request),
+            ChangeDisk: lambda request, caller: disks.change(request, caller.peer.speaker),
+            ReportDisks: lambda request, caller: disks.report(self._chunkserver(caller), request),
             chunk_messages.Register: self._register,
             chunk_messages.ReportChunks: self._report_chunks,
             chunk_messages.Heartbeat: self._heartbeat,

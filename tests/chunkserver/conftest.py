@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -21,15 +22,18 @@ from tidefs.fs.messages.chunk import (
     ReportBad,
     ReportChunks,
 )
-from tidefs.fs.messages.hello import CLIENT, METASERVER
+from tidefs.fs.messages.disks import DisksNoted, ReportDisks
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.messages.raft import Configuration, GetMember, MemberStatus
 from tidefs.fs.ports import Ports
+from tidefs.fs.ports.directories_real import RealDirectories
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network import Listener
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.process.config import Size
+from tidefs.fs.process.process import locked
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Incoming, Peer, connect, no_requests, serve
 from tidefs.tests.patient_clock import PatientClock
@@ -50,6 +54,7 @@ class Server:
         self.disk = RealDisk(str(self.folder))
         self.capacity: int | None = None
         self.scrub = 0
+        self.disks: tuple[str, ...] = ()
         self.network = RealNetwork()
         self.identity = ""
         """Of a cluster that only machines with access may use."""
@@ -68,6 +73,8 @@ class Server:
             capacity=None if self.capacity is None else Size(self.capacity),
             journal_segment=Size(5 * MIB),
             scrub=Size(self.scrub),
+            disks=self.disks,
+            disk_table=f"{self.folder}.disks",
         )
         ports = Ports(PatientClock(), RealRandomness(), self.disk, self.network)
         self.stopping, self.ended = trio.Event(), trio.Event()
@@ -77,6 +84,7 @@ class Server:
                 await run_node(
                     replace(config, identity=self.identity),
                     ports,
+                    directories=RealDirectories(partial(locked, role=CHUNKSERVER)),
                     stopping=self.stopping,
                     task_status=task_status,
                 )
@@ -107,6 +115,8 @@ class Metaserver:
         self.reports: dict[int, dict[int, object]] = {}
         self.complete: set[int] = set()
         self.bad: list[ReportBad] = []
+        self.disks: dict[int, list[object]] = {}
+        self.newest_version = 0
         self.news = trio.Event()
         self.server = 1
         self.term = 1
@@ -132,6 +142,9 @@ class Metaserver:
             self.complete.discard(server)
             incoming.reply(Registered(50, self.term, self.keys))
             self.on_register(incoming.peer)
+        elif isinstance(request, ReportDisks):
+            self.disks[server] = request.disks
+            incoming.reply(DisksNoted(self.newest_version))
         else:
             if isinstance(request, ReportChunks):
                 self.reports[server].update({chunk.handle: chunk for chunk in request.chunks})

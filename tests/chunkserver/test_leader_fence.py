@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.chunkserver import leader_fence
+from tidefs.chunkserver.disks import server_files
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.chunk import CopyChunk, DeleteChunks, SetVersion, WriteChunk
@@ -121,9 +121,10 @@ async def test_the_leader_before_gives_no_orders_any_more(open_house, tools):
 
 async def test_a_full_disk_keeps_nobody_from_registering(open_house, monkeypatch, caplog):
     async def replace(disk, path, content):
-        raise TideError(Code.NO_SPACE, "term.new")
+        if path == server_files.TERM:
+            raise TideError(Code.NO_SPACE, "term.new")
 
-    monkeypatch.setattr(leader_fence, "replace_file", replace)
+    monkeypatch.setattr(server_files, "replace_file", replace)
     async with open_house(1) as house:
         (server,) = house.servers
         leader = house.metaserver.peers[server.server]

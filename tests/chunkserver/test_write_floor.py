@@ -2,11 +2,21 @@
 
 import pytest
 import trio
-from tidefs.chunkserver.write_floor import FLOOR, load_write_floor
+from tidefs.chunkserver import write_floor
+from tidefs.chunkserver.disks.server_files import FLOOR, ServerFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.tests.metaserver.fake_disk import FakeDisk
 from trio.testing import MockClock
+
+
+class Holder:
+    def __init__(self, disk):
+        self.perform = lambda work: work(disk)
+
+
+def load_write_floor(disk):
+    return write_floor.load_write_floor(ServerFiles(lambda: [Holder(disk)]))
 
 
 def refused(floor, version):

@@ -4,13 +4,14 @@ from collections.abc import Callable, Iterable
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import chunkservers, damage, maintenance, metaservers, replicas, schedules, space
+from . import chunkservers, damage, disks, maintenance, metaservers, replicas, schedules, space
 
 Check = Callable[[Leader], Iterable[Alert]]
 
 CHECKS: tuple[Check, ...] = (
     metaservers.check,
     chunkservers.check,
+    disks.check,
     replicas.check,
     damage.check,
     space.check,
@@ -18,7 +19,7 @@ CHECKS: tuple[Check, ...] = (
     maintenance.check,
 )
 
-FOR_LIMITED: dict[Check, Check] = {schedules.check: schedules.check_without_paths}
+FOR_LIMITED: dict[Check, Check] = {schedules.check: schedules.check_without_paths, disks.check: lambda leader: ()}
 """The substitutes for checks whose findings a machine with limited access must not see."""
 
 

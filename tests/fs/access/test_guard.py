@@ -15,7 +15,7 @@ from tidefs.fs.access.rights import (
     OF_THE_UNLIMITED,
 )
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, chunk, locks, meta, monitoring, promises, raft
+from tidefs.fs.messages import access, chunk, disks, locks, meta, monitoring, promises, raft
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports.network import STRANGER, Speaker
@@ -25,6 +25,7 @@ BETWEEN_SERVERS = {
     *(chunk.SetVersion, chunk.DeleteChunks, chunk.CopyChunk, chunk.DigestChunk),
     *(chunk.SetKeys, chunk.SetWriteFloor, chunk.ReadAll, chunk.FetchAhead, chunk.GetBlockSums),
     *(chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
+    *(disks.GetDisks, disks.ApplyToDisk, disks.ReportDisks),
     *(raft.RequestVote, raft.VoteReply, raft.Append, raft.AppendReply, raft.Heartbeat),
     *(raft.HeartbeatReply, raft.TimeoutNow, raft.AskReadIndex, raft.ReadIndex, raft.Greet),
     *(raft.GetClusterVersion, raft.OfferSnapshot, raft.SnapshotPiece),

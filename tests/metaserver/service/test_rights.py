@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, meta, modlog, raft, snapshots, tree_size, volumes
+from tidefs.fs.messages import access, disks, meta, modlog, raft, snapshots, tree_size, volumes
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
 from tidefs.fs.messages.places import ServerPlace
@@ -215,3 +215,11 @@ async def test_no_chunk_is_given_for_a_file_that_others_have_not_sent(server):
     begun = await server.owner.change(modlog.BeginLog(0))
     caller = await server.reach("one user")
     assert await outcome(caller, meta.GetLayout(begun.first, 0, 1, True)) == "no"
+
+
+async def test_a_machine_without_a_metaserver_adds_disks_only_to_its_own_chunkserver(server):
+    office = await server.reach("trusted")
+    for chunkserver, code in ((9, Code.UNAVAILABLE), (10, Code.ACCESS_DENIED)):
+        with pytest.raises(TideError) as caught:
+            await office.call(disks.ChangeDisk(chunkserver, disks.ADD, "/mnt/disk"))
+        assert caught.value.code is code

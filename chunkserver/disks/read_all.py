@@ -4,27 +4,29 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.chunk import ChunksRead, ReadAll
-from .scrub import damaged_blocks
-from .store import Store
+from ..storage.scrub import damaged_blocks
+from .stores import Stores
 
 READ_S = 1.0
 """After so long no further chunk is begun."""
 
 
-async def read_all(store: Store, request: ReadAll) -> ChunksRead:
+async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
     """See the request."""
-    await store.inventory.complete.wait()
+    for disk in stores.disks:
+        await disk.store.inventory.complete.wait()
     until = trio.current_time() + READ_S
-    after, some = request.after, request.only or store.table.index
+    after, some = request.after, request.only or stores.handles()
     handles = sorted(handle for handle in some if handle > after)
     damaged: list[tuple[int, int, int]] = []
     unread: list[tuple[int, str]] = []
     count = read_bytes = 0
     for handle in handles:
-        entry = store.table.entry(handle)
+        entry = stores.entry(handle)
         if entry is not None:
             try:
-                found = await damaged_blocks(store, handle)
+                async with stores.using(handle) as store:
+                    found = await damaged_blocks(store, handle)
             except TideError as error:
                 if error.code is not Code.NO_CHUNK:  # it was deleted meanwhile
                     unread.append((handle, str(error)))
@@ -35,6 +37,7 @@ async def read_all(store: Store, request: ReadAll) -> ChunksRead:
         after = handle
         if trio.current_time() >= until:
             break
+    stored_bytes = sum(disk.store.table.stored_bytes for disk in stores.disks)
     return ChunksRead(
-        after, count, read_bytes, store.table.stored_bytes, damaged, unread, count == len(handles)
+        after, count, read_bytes, stored_bytes, damaged, unread, count == len(handles)
     )

@@ -1,0 +1,274 @@
+"""Adding, draining and removing the disks of a running chunkserver.
+
+Each change is checked before anything is written, and can be repeated after a crash.
+"""
+
+import logging
+import posixpath
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.disks import ADD, DISKS_MAX, DRAIN, REMOVE, UNDO_DRAIN, ApplyToDisk, Disks
+from ...fs.ports.directories import Directories
+from ...fs.process.identity import IDENTITY, LOCK, toml_value
+from ...fs.process.quantities import format_size
+from ..storage.chunk_format import CHUNKS, INCOMING
+from ..storage.format import check_vacant, format_folder
+from ..storage.journal_format import JOURNAL
+from ..storage.recovery import BOOT
+from .candidates import check_not_nested, check_path, disk_id
+from .disk_set import DiskSet
+from .open_disk import OpenDisk
+from .server_files import FLOOR, TERM
+from .space import combined
+from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord
+
+CLOSE_TIMEOUT_S = 10.0
+
+log = logging.getLogger(__name__)
+
+
+class DiskAdministration:
+    """One change at a time."""
+
+    def __init__(self, disks: DiskSet) -> None:
+        self._disks = disks
+        self._setup = disks.setup
+        self._changing = trio.Lock()
+
+    def listing(self) -> Disks:
+        """The answer to GetDisks."""
+        return Disks(self._disks.status())
+
+    async def apply(self, request: ApplyToDisk) -> Disks:
+        """See the request."""
+        actions = {ADD: self._add, DRAIN: self._drain, UNDO_DRAIN: self._undo, REMOVE: self._remove}
+        if request.action not in actions:
+            raise TideError(Code.INVALID, f"{request.action[:20]!r} is no action on a disk")
+        check_path(request.path)
+        async with self._changing:
+            changed = await actions[request.action](posixpath.normpath(request.path))
+        if changed:
+            log.info("disk %s: %s", request.path, request.action)
+        return Disks(self._disks.status(), changed)
+
+    async def add_configured(self) -> None:
+        """At the start: add the disks of the configuration that the table does not have. One that
+        cannot be added is listed as failed."""
+        for path in map(posixpath.normpath, self._setup.configured):
+            if self._find(path) is None and path not in self._disks.table.removed:
+                try:
+                    await self._add(path)
+                except TideError as error:
+                    log.error("disk %s is not added: %s", path, error)
+                    if self._find(path) is None:
+                        self._disks.table.disks.append(DiskRecord(path, "", failure=error.detail))
+                        await self._disks.save()
+
+    @property
+    def _directories(self) -> Directories:
+        if self._setup.directories is None:
+            raise TideError(Code.NOT_SUPPORTED, "this chunkserver can have only one disk")
+        return self._setup.directories
+
+    def _find(self, path: str) -> DiskRecord | None:
+        paths = {self._disks.path_of(record): record for record in self._disks.table.disks}
+        if path in paths:  # without touching a disk, which may hang
+            return paths[path]
+        resolve = self._directories.resolve
+        return next((one for own, one in paths.items() if resolve(own) == resolve(path)), None)
+
+    def _require(self, path: str) -> DiskRecord:
+        record = self._find(path)
+        if record is None:
+            known = ", ".join(map(self._disks.path_of, self._disks.table.disks))
+            raise TideError(Code.INVALID, f"{path} is no disk of this chunkserver; it has {known}")
+        return record
+
+    async def _save(self) -> None:
+        if not await self._disks.save():
+            raise TideError(
+                Code.DEVICE_ERROR,
+                "the disk table cannot be written, so a restart undoes the change: see the log of"
+                " the chunkserver",
+            )
+
+    # --- add -----------------------------------------------------------------------------------
+
+    async def _add(self, path: str) -> bool:
+        disks, known = self._disks, self._find(path)
+        if known is not None and disks.in_service(known):
+            return False
+        if known is not None and known.id:
+            await self._retry(known)
+        else:
+            try:
+                await self._add_new(path, known)
+            except TideError as error:
+                if error.code is not Code.BUSY:
+                    raise
+                raise TideError(Code.IN_USE, error.detail) from None  # BUSY would be retried
+        await disks.files.spread()
+        return True
+
+    async def _retry(self, record: DiskRecord) -> None:
+        """Put a failed disk into service again."""
+        disks, path = self._disks, self._disks.path_of(record)
+        if not await disks.close(record, CLOSE_TIMEOUT_S):
+            raise TideError(Code.IN_USE, f"{path} still hangs: repair it, or restart the machine")
+        try:
+            disk = await disks.reopen(record)
+        except TideError as error:
+            raise TideError(
+                Code.FOREIGN_FOLDER,
+                f"{path} is a failed disk, and has not returned ({error.detail}). Mount it; or, if"
+                " it was replaced, use `tidefs disk remove` first",
+            ) from None
+        await self._admit(disk)
+        await self._save()
+
+    async def _add_new(self, path: str, placeholder: DiskRecord | None) -> None:
+        """Add an empty directory, or a disk of this server that the table does not have."""
+        disks, table, setup = self._disks, self._disks.table, self._setup
+        others = [one for one in table.disks if one is not placeholder]
+        found = await self._check_new(path, others)
+        is_first = self._directories.resolve(path) == self._directories.resolve(setup.data)
+        new_id = found or f"{1 + disks.ports.randomness.below((1 << 63) - 1):016x}"
+        record = DiskRecord(FIRST_PATH if is_first else path, new_id, failure=UNOPENED)
+        if found is None:
+            claim = self._directories.claim(path)
+            try:
+                more = [f"disk = {toml_value(new_id)}"]
+                await format_folder(disks.disk_at(path), setup.identity, setup.settings, more)
+            finally:
+                claim.release()
+        disk = await disks.reopen(record)
+        # The table names the disk before it takes a replica, or a restart would not find that.
+        table.disks = [*others, record]
+        table.removed = [one for one in table.removed if one != path]
+        try:
+            await self._save()
+        except TideError as error:
+            disk.fail(error)
+            raise
+        await self._admit(disk)
+        await self._save()
+
+    async def _check_new(self, path: str, others: list[DiskRecord]) -> str | None:
+        """The id of the disk in the directory; None: it is empty."""
+        disks, directories = self._disks, self._directories
+        if len(others) >= DISKS_MAX:
+            raise TideError(Code.IN_USE, f"a chunkserver can have at most {DISKS_MAX} disks")
+        check_not_nested(directories, path, map(disks.path_of, others))
+        directories.check_private(path)
+        found = await disk_id(directories.disk(path), self._setup.identity, path)
+        if found is None:
+            check_vacant(directories.disk(path), path)
+        for other in others:
+            if other.id == found:
+                raise TideError(
+                    Code.FOREIGN_FOLDER,
+                    f"{path} has the identity of the disk {disks.path_of(other)}. If that disk was"
+                    " moved, use `tidefs disk remove` with its old path first",
+                )
+        if path not in map(posixpath.normpath, self._setup.configured):
+            try:
+                await disks.check_table_file()
+            except TideError as error:
+                raise TideError(
+                    Code.BAD_CONFIG,
+                    f"the chunkserver cannot record the disk ({error.detail}): in its"
+                    " configuration, set disk_table to a writable file, or list the path in disks",
+                ) from None
+        return found
+
+    async def _admit(self, disk: OpenDisk) -> None:
+        await disk.started.wait()
+        if not disk.has_failed:
+            disk.monitor()
+        await self._disks.admit(disk)
+        if disk.has_failed:
+            raise TideError(Code.DEVICE_ERROR, f"{disk.path} has failed: {disk.record.failure}")
+
+    # --- drain ---------------------------------------------------------------------------------
+
+    async def _drain(self, path: str) -> bool:
+        record = self._require(path)
+        disk = self._disks.in_service(record)
+        if disk is None:
+            raise TideError(
+                Code.IN_USE,
+                f"{path} has failed, so its replicas cannot be moved: use `tidefs disk remove`",
+            )
+        if record.draining:
+            return False
+        self._check_space(disk)
+        record.draining = True
+        await self._save()
+        return True
+
+    def _check_space(self, disk: OpenDisk) -> None:
+        all_disks = self._disks.stores.disks
+        staying = self._staying_without(disk)
+        # A move within one file system frees as much as it uses.
+        shared = set() if self._setup.settings.capacity_bytes else {one.device for one in staying}
+        leaving = [one for one in all_disks if one not in staying and one.device not in shared]
+        needed = sum(one.store.table.stored_bytes_guessed for one in leaving)
+        free_bytes = combined(staying).free_bytes
+        if needed > free_bytes:
+            raise TideError(
+                Code.IN_USE,
+                f"{disk.path} cannot be drained: {format_size(needed)} must move, and the other"
+                f" disks have {format_size(free_bytes)} free. Add a disk, or use `tidefs"
+                " chunkserver drain`",
+            )
+
+    def _staying_without(self, disk: OpenDisk) -> list[OpenDisk]:
+        staying = [d for d in self._disks.stores.disks if d is not disk and not d.record.draining]
+        if not staying:
+            raise TideError(
+                Code.IN_USE,
+                f"{disk.path} is the last disk of its chunkserver that accepts replicas: add a"
+                " disk, or use `tidefs chunkserver drain`",
+            )
+        return staying
+
+    async def _undo(self, path: str) -> bool:
+        record = self._require(path)
+        if not record.draining:
+            return False
+        record.draining = False
+        await self._save()
+        return True
+
+    # --- remove --------------------------------------------------------------------------------
+
+    async def _remove(self, path: str) -> bool:
+        disks, record = self._disks, self._require(path)
+        path, disk = disks.path_of(record), disks.in_service(record)
+        if disk is not None:
+            self._staying_without(disk)
+            if disk.chunks or disks.stores.is_staging_on(disk):
+                raise TideError(
+                    Code.IN_USE, f"{path} has replicas: empty it first, with `tidefs disk drain`"
+                )
+        disks.table.disks = [one for one in disks.table.disks if one is not record]
+        if path in map(posixpath.normpath, self._setup.configured):
+            disks.table.removed.append(path)
+        is_closed = await disks.close(record, 0 if disk is None else CLOSE_TIMEOUT_S)
+        await self._save()
+        if disk is not None and is_closed and not disk.has_failed:
+            await self._clear(record)
+        return True
+
+    async def _clear(self, record: DiskRecord) -> None:
+        """Leave an empty directory. What an interruption leaves can be added again."""
+        disk = self._disks.disk_at(record.path)
+        try:
+            for name in (TABLE, TERM, FLOOR, BOOT, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
+                if disk.exists(name):
+                    await disk.remove_large(name)
+                    await disk.sync_folder("")
+        except TideError as error:
+            log.warning("a removed disk is not cleared: %s", error)

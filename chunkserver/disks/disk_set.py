@@ -1,0 +1,327 @@
+"""The disks of one chunkserver: opens them at the start, takes failed ones out of service, and
+keeps the disk table."""
+
+from __future__ import annotations
+
+import logging
+import posixpath
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
+from ...fs.ports import Ports
+from ...fs.ports.directories import Claim, Directories
+from ...fs.ports.disk import Disk
+from ...fs.ports.replace_file import replace_file
+from ...fs.rpc.handshake import Identity
+from ..storage.chunk import DamagedError
+from ..storage.format import open_folder
+from ..storage.recovery import BOOT
+from ..storage.store import RunBlocking, Settings, Store
+from .candidates import disk_id
+from .duplicates import remove_duplicates
+from .monitored import MonitoredDisk
+from .mover import Mover
+from .open_disk import OpenDisk
+from .server_files import ServerFiles
+from .stores import Stores
+from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, read_table
+
+log = logging.getLogger(__name__)
+
+
+class DiskSetup(NamedTuple):
+    """``data``: the path of ``ports.disk``. ``configured``: further disks. ``table_file``: the copy
+    of the table outside the disks. Without ``directories`` the server has one disk only."""
+
+    identity: Identity
+    settings: Settings
+    data: str
+    configured: Sequence[str]
+    table_file: str
+    scrub_bytes_per_s: int
+    directories: Directories | None
+    run_blocking: RunBlocking
+
+
+class Observer(NamedTuple):
+    """Calls for what the leader must hear."""
+
+    block_damaged: Callable[[DamagedError], None]
+    chunk_changed: Callable[[int], None]
+    disks_changed: Callable[[], None]
+
+
+class DiskSet:
+    """Start ``run`` first."""
+
+    def __init__(self, setup: DiskSetup, ports: Ports) -> None:
+        self.setup = setup
+        self.ports = ports
+        self.stores = Stores(ports.randomness.below)
+        self.files = ServerFiles(lambda: self.stores.disks)
+        self.table = DiskTable(setup.identity.cluster, setup.identity.server)
+        self._early_damage: list[DamagedError] = []
+        self._observer = Observer(self._early_damage.append, lambda handle: None, lambda: None)
+        self._opened: dict[DiskRecord, OpenDisk] = {}
+        self._saving = trio.Lock()
+        self._failed = trio.Event()
+        self._last_error: TideError | None = None
+        self._moving = trio.CancelScope()
+        self._is_moving = False
+        self._tasks: trio.Nursery
+
+    def observe(self, observer: Observer) -> None:
+        """Set the observer, and pass on the damage that the recovery has found."""
+        self._observer = observer
+        while self._early_damage:
+            observer.block_damaged(self._early_damage.pop(0))
+
+    @property
+    def has_table(self) -> bool:
+        """Whether the server has, or had, several disks."""
+        return self.table.generation > 0
+
+    def path_of(self, record: DiskRecord) -> str:
+        return record.path or self.setup.data
+
+    def in_service(self, record: DiskRecord) -> OpenDisk | None:
+        """The open disk of a record, unless it has failed."""
+        disk = self._opened.get(record)
+        return disk if disk in self.stores.disks else None
+
+    def status(self) -> list[DiskStatus]:
+        """All disks, in the order of the table."""
+        found = []
+        for record in self.table.disks:
+            path, disk = self.path_of(record), self.in_service(record)
+            if disk is None and record.failure == UNOPENED:
+                continue
+            if disk is None:
+                found.append(DiskStatus(path, record.id, FAILED, record.failure, 0, 0, 0, 0))
+                continue
+            state, cause = (DRAINING, disk.obstacle) if record.draining else (OK, "")
+            figures = *disk.space(), disk.store.table.stored_bytes_guessed, disk.chunks
+            found.append(DiskStatus(path, record.id, state, cause, *figures))
+        return found
+
+    # --- start and end -------------------------------------------------------------------------
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Open all disks, and run until cancelled. TideError: no disk is in service."""
+        async with trio.open_nursery() as self._tasks:
+            await self._load_table()
+            await (self._open_all() if self.has_table else self._open_single())
+            self._check_any_left()
+            task_status.started()
+            while True:
+                await self._failed.wait()
+                self._failed = trio.Event()
+                self._check_any_left()
+                await self.save()
+
+    async def stop(self) -> None:
+        """Write everything to stable storage. TideError: the last disk failed meanwhile."""
+        self._moving.cancel()
+        async with trio.open_nursery() as nursery:
+            for disk in self.stores.disks:
+                nursery.start_soon(disk.stop)
+        self._check_any_left()
+
+    def _check_any_left(self) -> None:
+        if self.stores.disks:
+            return
+        if not self.has_table and self._last_error is not None:
+            raise self._last_error
+        causes = "; ".join(f"{self.path_of(one)}: {one.failure}" for one in self.table.disks)
+        raise TideError(
+            Code.DEVICE_ERROR,
+            f"all disks have failed ({causes}). Mount or repair one; or, to start without any"
+            f" replica, delete {self.setup.table_file} and empty {self.setup.data}",
+        )
+
+    async def _load_table(self) -> None:
+        setup, directories = self.setup, self.setup.directories
+        if directories is None:
+            return
+        await self._consider(self.ports.disk, TABLE)
+        if setup.table_file:
+            parent, name = posixpath.split(setup.table_file)
+            await self._consider(directories.disk(parent), name)
+        seen = {FIRST_PATH}
+        while paths := {*setup.configured, *(one.path for one in self.table.disks)} - seen:
+            seen |= paths
+            for path in sorted(paths):
+                await self._consider(directories.disk(path), TABLE)
+
+    async def _consider(self, disk: Disk, name: str) -> None:
+        table = await read_table(disk, name, self.setup.identity)
+        if table is not None and table.generation > self.table.generation:
+            self.table = table
+
+    async def _open_single(self) -> None:
+        """Without a table, an empty directory is formatted, and every error ends the server."""
+        setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
+        claim = None if setup.directories is None else setup.directories.claim(setup.data)
+        try:
+            await open_folder(self.ports.disk, setup.identity, setup.settings, setup.data)
+            record.id = await disk_id(self.ports.disk, setup.identity, setup.data) or FIRST_ID
+        except BaseException:
+            if claim is not None:
+                claim.release()
+            raise
+        self.table.disks = [record]
+        await self.admit(self.start(record, self.ports.disk, claim))
+
+    async def _open_all(self) -> None:
+        starting: list[OpenDisk] = []
+        before = self.table.pack()
+        self.table.disks = [one for one in self.table.disks if one.id]
+        for record in self.table.disks:
+            try:
+                starting.append(await self.reopen(record))
+            except TideError as error:
+                if error.code is Code.BUSY:
+                    raise  # another process is this server
+                self._note_failure(record, error)
+        for disk in starting:
+            await self.admit(disk)
+        if self.stores.disks:
+            if self.table.pack() != before:
+                await self.save()
+            self._watch()
+
+    # --- one disk ------------------------------------------------------------------------------
+
+    def disk_at(self, path: str) -> Disk:
+        """The port for a path of the table."""
+        assert self.setup.directories is not None
+        return self.setup.directories.disk(path) if path else self.ports.disk
+
+    async def reopen(self, record: DiskRecord) -> OpenDisk:
+        """Start a formatted disk. Nothing is written to a directory that is not that disk."""
+        assert self.setup.directories is not None
+        path, disk = self.path_of(record), self.disk_at(record.path)
+        found = await disk_id(disk, self.setup.identity, path)
+        if found is None:
+            raise TideError(Code.NO_ENTRY, "no identity file: the disk is unmounted, or emptied")
+        if found != record.id:
+            raise TideError(Code.FOREIGN_FOLDER, f"it holds disk {found}, not {record.id}")
+        claim = self.setup.directories.claim(path)
+        try:
+            if record.failure and disk.exists(BOOT):
+                # The disk may have lost unsynced bytes, as in a crash of the machine.
+                disk.remove(BOOT)
+                await disk.sync_folder("")
+        except BaseException:
+            claim.release()
+            raise
+        return self.start(record, disk, claim)
+
+    def start(self, record: DiskRecord, disk: Disk, claim: Claim | None) -> OpenDisk:
+        """Begin the recovery of a store; ``admit`` must follow."""
+        setup, port = self.setup, MonitoredDisk(disk)
+        store = Store(port, self.ports.clock, setup.settings, self._damaged, setup.run_blocking)
+        opened = OpenDisk(record, self.path_of(record), port, claim, store, self._on_failure)
+        self._opened[record] = opened
+        self._tasks.start_soon(opened.run, self.has_table)
+        return opened
+
+    def _damaged(self, error: DamagedError) -> None:
+        self._observer.block_damaged(error)
+
+    async def admit(self, disk: OpenDisk) -> None:
+        """Put a started disk into service, unless it fails."""
+        await disk.started.wait()
+        stores = self.stores
+        if not disk.has_failed:
+            stores.joining = disk
+            try:
+                await remove_duplicates(stores, disk)
+            except TideError as error:
+                disk.fail(error)
+            finally:
+                stores.joining = None
+        if disk.has_failed:
+            return
+        disk.record.failure = ""
+        stores.disks = [*stores.disks, disk]
+        stores.changes += bool(disk.chunks)
+        for one in stores.disks:
+            one.store.table.files.limit(self.setup.settings.files_max // len(stores.disks))
+        disk.start_scrub(self.setup.scrub_bytes_per_s)
+        self._observer.disks_changed()
+
+    async def close(self, record: DiskRecord, timeout_s: float) -> bool:
+        """Stop an empty or failed disk; whether its files were closed in time."""
+        disk = self._opened.pop(record, None)
+        if disk is None:
+            return True
+        self.stores.disks = [one for one in self.stores.disks if one is not disk]
+        disk.store.stop()
+        with trio.move_on_after(timeout_s):
+            await disk.ended.wait()
+        return disk.ended.is_set()
+
+    def _on_failure(self, disk: OpenDisk, error: TideError) -> None:
+        self._last_error = error
+        self.stores.disks = [one for one in self.stores.disks if one is not disk]
+        self._note_failure(disk.record, error)
+        self._failed.set()
+
+    def _note_failure(self, record: DiskRecord, error: TideError) -> None:
+        record.failure = error.detail or str(error)
+        if self.has_table:
+            log.error("disk %s has failed: %s", self.path_of(record), record.failure)
+            self.stores.creation_floor = None
+            self.stores.changes += 1
+            self._observer.disks_changed()
+
+    # --- the table -----------------------------------------------------------------------------
+
+    async def check_table_file(self) -> None:
+        """TideError if the copy outside the disks cannot be written."""
+        async with self._saving:
+            await self._write_table_file()
+
+    async def save(self) -> bool:
+        """Store the table on all disks and outside; whether at least one copy was written."""
+        async with self._saving:
+            self.table.generation += 1
+            self._watch()
+            copies = 0
+            for write in (self._write_table_file, self._write_table_to_disks):
+                try:
+                    await write()
+                    copies += 1
+                except TideError as error:
+                    log.warning("a copy of the disk table is not updated: %s", error)
+        self._observer.disks_changed()
+        return copies > 0
+
+    async def _write_table_file(self) -> None:
+        if self.setup.directories is None or not self.setup.table_file:
+            raise TideError(Code.BAD_CONFIG, "disk_table names no file")
+        parent, name = posixpath.split(self.setup.table_file)
+        await replace_file(self.setup.directories.disk(parent), name, [self.table.pack()])
+
+    async def _write_table_to_disks(self) -> None:
+        await self.files.write(TABLE, self.table.pack())
+
+    def _watch(self) -> None:
+        """With a table, disks are monitored and replicas are moved."""
+        for disk in self.stores.disks:
+            disk.monitor()
+        if not self._is_moving:
+            self._is_moving = True
+            self._tasks.start_soon(self._move)
+
+    async def _move(self) -> None:
+        def changed(handle: int) -> None:
+            self._observer.chunk_changed(handle)
+
+        with self._moving:
+            await Mover(self.stores, self.ports.randomness.below, changed).run()

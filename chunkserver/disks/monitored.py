@@ -1,0 +1,158 @@
+"""A disk port that reports its errors, and refuses every call once its disk has failed."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NoReturn, Protocol, TypeVar
+
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.ports.disk import Disk, DiskSpace, File
+
+T = TypeVar("T")
+
+UNREADABLE_FILES_MAX = 8
+"""A bad sector costs one replica. With read errors in this many files the disk has failed."""
+
+
+class Monitor(Protocol):
+    """Is told of errors."""
+
+    def fail(self, error: TideError) -> None:
+        """The disk has failed."""
+        ...
+
+    def suspect(self) -> None:
+        """The error may have another cause than the disk, such as too many open files."""
+        ...
+
+
+class MonitoredDisk:
+    """Without a ``monitor``, errors pass unchanged. With one, all but NO_SPACE become DEVICE_ERROR,
+    after which a client uses another replica."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.monitor: Monitor | None = None
+        self.failure: TideError | None = None
+        self._disk = disk
+        self._unreadable: set[str] = set()
+
+    def call(self, report: Callable[[TideError], None], work: Callable[..., T], *values: Any) -> T:
+        """Call the real port; ``report`` gets its error."""
+        if self.failure is not None:
+            raise TideError(Code.DEVICE_ERROR, self.failure.detail)
+        try:
+            return work(*values)
+        except TideError as error:
+            self._raise(report, error)
+
+    async def wait(
+        self, report: Callable[[TideError], None], work: Callable[..., Awaitable[T]], *values: Any
+    ) -> T:
+        """Like ``call``, for a method that waits."""
+        try:
+            return await self.call(report, work, *values)
+        except TideError as error:
+            self._raise(report, error)
+
+    def _raise(self, report: Callable[[TideError], None], error: TideError) -> NoReturn:
+        if self.monitor is None or error.code is Code.NO_SPACE:
+            raise error
+        report(error)
+        raise TideError(Code.DEVICE_ERROR, error.detail) from None
+
+    def write_failed(self, error: TideError) -> None:
+        """A write or sync failed: the content of the disk is unknown."""
+        if error.code not in (Code.DEVICE_ERROR, Code.READ_ONLY):
+            self.call_failed(error)
+        elif self.monitor is not None:
+            self.monitor.fail(error)
+
+    def read_failed(self, path: str, error: TideError) -> None:
+        """A file cannot be read."""
+        self._unreadable.add(path)
+        if len(self._unreadable) < UNREADABLE_FILES_MAX:
+            self.call_failed(error)
+        else:
+            self.write_failed(error)
+
+    def call_failed(self, error: TideError) -> None:
+        """Any other call failed."""
+        if self.monitor is not None:
+            self.monitor.suspect()
+
+    def open(self, path: str, *, create: bool = False) -> File:
+        file = self.call(self.call_failed, lambda: self._disk.open(path, create=create))
+        return _MonitoredFile(self, path, file)
+
+    def exists(self, path: str) -> bool:
+        return self.failure is None and self._disk.exists(path)
+
+    def names(self, path: str) -> list[str]:
+        return self.call(self.call_failed, self._disk.names, path)
+
+    def make_folder(self, path: str) -> None:
+        self.call(self.call_failed, self._disk.make_folder, path)
+
+    def rename(self, path: str, new_path: str) -> None:
+        self.call(self.write_failed, self._disk.rename, path, new_path)
+
+    def remove(self, path: str) -> None:
+        # The store calls this in threads, where the monitor must not run.
+        self.call(lambda error: None, self._disk.remove, path)
+
+    async def remove_large(self, path: str) -> None:
+        await self.wait(self.call_failed, self._disk.remove_large, path)
+
+    async def sync_folder(self, path: str) -> None:
+        await self.wait(self.call_failed, self._disk.sync_folder, path)
+
+    def space(self) -> DiskSpace:
+        return self.call(self.call_failed, self._disk.space)
+
+    def boot_id(self) -> str:
+        return self._disk.boot_id()
+
+
+class _MonitoredFile:
+    def __init__(self, disk: MonitoredDisk, path: str, file: File) -> None:
+        self._disk = disk
+        self._path = path
+        self._file = file
+
+    def _read_failed(self, error: TideError) -> None:
+        self._disk.read_failed(self._path, error)
+
+    def read_nowait(self, offset: int, length: int) -> bytes | None:
+        return self._disk.call(self._read_failed, self._file.read_nowait, offset, length)
+
+    async def read(self, offset: int, length: int) -> bytes:
+        return await self._disk.wait(self._read_failed, self._file.read, offset, length)
+
+    def write(self, offset: int, buffers: Sequence[Buffer]) -> None:
+        self._disk.call(self._disk.write_failed, self._file.write, offset, buffers)
+
+    async def sync(self) -> None:
+        await self._disk.wait(self._disk.write_failed, self._file.sync)
+
+    def sync_nowait(self) -> bool:
+        return self._disk.call(self._disk.write_failed, self._file.sync_nowait)
+
+    def drop_cached(self) -> None:
+        self._file.drop_cached()
+
+    def size(self) -> int:
+        return self._disk.call(self._read_failed, self._file.size)
+
+    def data_ranges(self) -> list[tuple[int, int]]:
+        return self._disk.call(self._read_failed, self._file.data_ranges)
+
+    def fileno(self) -> int:
+        return self._file.fileno()
+
+    def truncate(self, length: int) -> None:
+        self._disk.call(self._disk.write_failed, self._file.truncate, length)
+
+    def allocate(self, offset: int, length: int) -> None:
+        self._disk.call(self._disk.write_failed, self._file.allocate, offset, length)
+
+    def close(self) -> None:
+        self._file.close()

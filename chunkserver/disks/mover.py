@@ -1,0 +1,149 @@
+"""Moves replicas between the disks of one server: off draining disks, and off full ones.
+
+A chunk is copied while it may be written. Then its requests are held back, the source is synced,
+the changed blocks are copied again, the copy is committed, and the source is deleted. A crash
+leaves one replica, or two equal ones (``duplicates.py``).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import trio
+
+from ...fs.chunk_blocks import BLOCK_BYTES
+from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkHandle
+from ...fs.limits import CHUNK_BYTES, MIB
+from ..storage.staged_chunk import StagedChunk
+from .open_disk import OpenDisk
+from .space import choose
+from .stores import Stores
+
+LOOK_EVERY_S = 1.0
+RETRY_AFTER_S = 5.0
+MOVES_AT_ONCE = 4
+PIECE_BYTES = 1 * MIB
+SYNC_BYTES = 8 * MIB
+FULL_PARTS = 20
+"""A disk is full with less free space than one chunk and than one part in this many."""
+
+log = logging.getLogger(__name__)
+
+
+class Mover:
+    """``on_changed``: the leader must hear of this chunk."""
+
+    def __init__(
+        self, stores: Stores, below: Callable[[int], int], on_changed: Callable[[int], None]
+    ) -> None:
+        self._stores = stores
+        self._below = below
+        self._on_changed = on_changed
+        self._sources: set[OpenDisk] = set()
+
+    async def run(self) -> None:
+        """Until cancelled. Each disk has its own task, so a hung disk delays no other."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                for disk in self._stores.disks:
+                    if disk in self._sources:
+                        continue
+                    if disk.chunks and self._targets(disk):
+                        self._sources.add(disk)
+                        nursery.start_soon(self._move_from, disk)
+                    elif disk.chunks and disk.record.draining:
+                        disk.obstacle = "no other disk accepts replicas"
+                    else:
+                        disk.obstacle = ""
+                await trio.sleep(LOOK_EVERY_S)
+
+    def _targets(self, source: OpenDisk) -> list[OpenDisk]:
+        """The disks to which replicas of ``source`` should move now."""
+        if source not in self._stores.disks:
+            return []
+        others = [d for d in self._stores.disks if d is not source and not d.record.draining]
+        if source.record.draining:
+            return others
+        # Chunks grow in place, so writes to a full disk would fail although the server has space.
+        total_bytes, free_bytes = source.space()
+        if free_bytes >= min(CHUNK_BYTES, total_bytes // FULL_PARTS):
+            return []
+        enough = (MOVES_AT_ONCE + 2) * CHUNK_BYTES
+        return [disk for disk in others if disk.space().free_bytes >= enough]
+
+    async def _move_from(self, source: OpenDisk) -> None:
+        handles = iter(source.handles())
+        obstacle = ""
+
+        async def worker() -> None:
+            nonlocal obstacle
+            for handle in handles:
+                if not (targets := self._targets(source)):
+                    return
+                try:
+                    await self._move(ChunkHandle(handle), source, choose(targets, self._below))
+                except TideError as error:
+                    if error.code not in (Code.NO_CHUNK, Code.BUSY):
+                        obstacle = f"chunk {handle:016x} cannot be moved: {error}"
+                        if not source.obstacle:
+                            log.warning("disk %s: %s", source.path, obstacle)
+                        source.obstacle = obstacle
+                await trio.lowlevel.checkpoint()
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(MOVES_AT_ONCE):
+                nursery.start_soon(worker)
+        source.obstacle = obstacle
+        if obstacle:
+            await trio.sleep(RETRY_AFTER_S)
+        self._sources.remove(source)
+
+    async def _move(self, handle: ChunkHandle, source: OpenDisk, target: OpenDisk) -> None:
+        await source.store.inventory.load(handle)
+        entry = source.store.entry(handle)
+        if entry is None or target not in self._stores.disks:
+            return
+        staged = self._stores.stage(handle, entry.version, entry.stored_bytes, target)
+        try:
+            await _copy(handle, source, staged)
+            async with self._stores.exclusively(handle):
+                await self._switch(handle, source, target, staged)
+        finally:
+            staged.close()
+
+    async def _switch(
+        self, handle: ChunkHandle, source: OpenDisk, target: OpenDisk, staged: StagedChunk
+    ) -> None:
+        await source.store.sync(handle)
+        with await source.store.table.load(handle) as chunk:
+            for block in staged.resize(chunk.length, chunk.sums):
+                data = await source.store.read(handle, block * BLOCK_BYTES, BLOCK_BYTES)
+                staged.replace(block, memoryview(data))
+            staged.lost, staged.suspect, version = chunk.lost, chunk.suspect, chunk.version
+        try:
+            await staged.commit(version)
+            if not target.has_failed:
+                await source.store.delete([(handle, version)])
+        except TideError:
+            self._stores.freeze(handle, version)
+            if not source.has_failed and source.holds(handle):
+                await self._stores.discard(target, [(handle, version)])
+            raise
+        finally:
+            if source.has_failed or target.has_failed:
+                self._stores.freeze(handle, version)
+                self._on_changed(handle)
+
+
+async def _copy(handle: ChunkHandle, source: OpenDisk, staged: StagedChunk) -> None:
+    for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
+        data = await source.store.read(handle, offset, PIECE_BYTES)
+        staged.add(memoryview(data))
+        if len(data) < PIECE_BYTES:
+            break
+        if (offset + PIECE_BYTES) % SYNC_BYTES == 0:
+            await staged.sync()
+        await trio.lowlevel.checkpoint()
+    await staged.sync()

@@ -1,0 +1,171 @@
+"""One disk while it is open: its store, its scrub, and the probe that detects its failure."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from ...fs.errors import Code, TideError, first_error
+from ...fs.ports.directories import Claim
+from ...fs.ports.disk import Disk, DiskSpace
+from ...fs.process.identity import IDENTITY
+from ..storage.chunk_format import CHUNKS, INCOMING
+from ..storage.journal_format import JOURNAL
+from ..storage.scrub import scrub
+from ..storage.store import Store
+from .monitored import MonitoredDisk
+from .table import DiskRecord
+
+PROBE_EVERY_S = 2.0
+PROBE_PAUSE_MIN_S = 0.1
+HUNG_AFTER_S = 60.0
+"""Twice the timeout of a SCSI command in Linux, so that one retry does not fail a disk."""
+
+
+class OpenDisk:
+    """``on_failure`` is called once, at the moment of the failure."""
+
+    def __init__(
+        self,
+        record: DiskRecord,
+        path: str,
+        disk: MonitoredDisk,
+        claim: Claim | None,
+        store: Store,
+        on_failure: Callable[["OpenDisk", TideError], None],
+    ) -> None:
+        self.record = record
+        self.path = path
+        self.disk = disk
+        self.store = store
+        self.device = 0 if claim is None else claim.device
+        self.obstacle = ""
+        """Why the last attempt to move its replicas left some."""
+        self.started = trio.Event()
+        """Set when the store has recovered, or the disk has failed."""
+        self.ended = trio.Event()
+        """Set when the files are closed and the directory is unlocked."""
+        self._claim = claim
+        self._on_failure = on_failure
+        self._scope = trio.CancelScope()
+        self._probe_due = trio.Event()
+        self._stopped_or_failed = trio.Event()
+        self._tasks: trio.Nursery
+
+    async def run(self, is_monitored: bool) -> None:
+        """Run the store until ``stop`` or a failure."""
+        try:
+            with self._scope:
+                async with trio.open_nursery() as self._tasks:
+                    if is_monitored:
+                        self.monitor()
+                    await self._tasks.start(self._run_store)
+                    self.started.set()
+        except* TideError as group:
+            error = first_error(group)
+            assert isinstance(error, TideError), error
+            self.fail(error)
+        finally:
+            if self._claim is not None:
+                self._claim.release()
+            self._stopped_or_failed.set()
+            self.ended.set()
+
+    async def _run_store(self, task_status: trio.TaskStatus[None]) -> None:
+        await self.store.run(task_status)
+        self._scope.cancel()
+
+    def _start(self, task: Callable[[], Awaitable[None]]) -> None:
+        with suppress(RuntimeError):  # the nursery has closed, and ``fail`` is about to be called
+            self._tasks.start_soon(task)
+
+    def start_scrub(self, bytes_per_s: int) -> None:
+        """Check all replicas in the background; 0: never."""
+        if bytes_per_s:
+            self._start(partial(scrub, self.store, bytes_per_s))
+
+    async def stop(self) -> None:
+        """Write everything to stable storage, unless the disk fails."""
+        self.store.stop()
+        await self._stopped_or_failed.wait()
+
+    # --- failure -------------------------------------------------------------------------------
+
+    @property
+    def has_failed(self) -> bool:
+        return self.disk.failure is not None
+
+    def monitor(self) -> None:
+        """From now on, errors and probes take the disk out of service."""
+        if self.disk.monitor is None and not self.has_failed:
+            self.disk.monitor = self
+            self._start(self._probe_forever)
+
+    def fail(self, error: TideError) -> None:
+        """Stop all I/O, and fail every request that waits for the disk."""
+        if not self.has_failed:
+            self.disk.failure = TideError(Code.DEVICE_ERROR, f"disk {self.path}: {error.detail}")
+            self._on_failure(self, error)
+            self.store.abort(self.disk.failure)
+            self._scope.cancel()
+            self.started.set()
+            self._stopped_or_failed.set()
+
+    def suspect(self) -> None:
+        """Probe now."""
+        self._probe_due.set()
+
+    async def _probe_forever(self) -> None:
+        while True:
+            with trio.move_on_after(PROBE_EVERY_S):
+                await self._probe_due.wait()
+            self._probe_due = trio.Event()
+            try:
+                await self._probe()
+            except TideError as error:
+                self.fail(error)
+            await trio.sleep(PROBE_PAUSE_MIN_S)
+
+    async def _probe(self) -> None:
+        assert self._claim is not None, "only a directory with a path is monitored"
+        with trio.move_on_after(HUNG_AFTER_S) as timeout:
+            await self._claim.probe()
+        if timeout.cancelled_caught:
+            # Threads that hang on this disk must not keep the other disks from getting any.
+            threads = trio.to_thread.current_default_thread_limiter()
+            threads.total_tokens += threads.borrowed_tokens
+            raise TideError(Code.TIMED_OUT, f"a write did not complete in {HUNG_AFTER_S:.0f} s")
+        self._check_present()
+
+    def _check_present(self) -> None:
+        for name in (IDENTITY, CHUNKS, INCOMING, JOURNAL):
+            if not self.disk.exists(name):
+                raise TideError(Code.DEVICE_ERROR, f"{self.path}/{name} has disappeared")
+
+    async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
+        """See ``server_files.Holder``."""
+        if self.disk.monitor is not None:
+            self._check_present()  # or a file would be created in an unmounted mount point
+        await self.store.checkpointer.jobs.run(partial(work, self.disk))
+
+    # --- content -------------------------------------------------------------------------------
+
+    def holds(self, handle: int) -> bool:
+        """Whether the disk has a replica, even one that is not indexed yet."""
+        return handle in self.store.table.index or handle in self.store.table.unindexed
+
+    def handles(self) -> list[int]:
+        """All replicas."""
+        return [*self.store.table.index, *self.store.table.unindexed]
+
+    @property
+    def chunks(self) -> int:
+        return len(self.store.table.index) + len(self.store.table.unindexed)
+
+    def space(self) -> DiskSpace:
+        """As ``Store.space``; none if the file system does not answer."""
+        try:
+            return self.store.space()
+        except TideError:
+            return DiskSpace(0, 0)

@@ -1,0 +1,109 @@
+"""Small files that belong to the server as a whole, such as its term: each disk has a copy."""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.ports.disk import Disk
+from ...fs.ports.replace_file import replace_file
+
+TERM, FLOOR = "term", "floor"
+FILE_MAX_BYTES = 1 << 20
+NUMBER_MAX_BYTES = 32
+
+log = logging.getLogger(__name__)
+
+
+class Holder(Protocol):
+    """A disk that is in service."""
+
+    async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
+        """Apply ``work`` to the disk. TideError as soon as the disk fails, also if it hangs."""
+        ...
+
+
+class ServerFiles:
+    """Writes go to all ``holders``; a reader chooses the newest of the copies."""
+
+    def __init__(self, holders: Callable[[], Sequence[Holder]]) -> None:
+        self._holders = holders
+        self._current: dict[str, bytes] = {}
+        self._writing = trio.StrictFIFOLock()
+
+    async def read_highest(self, name: str) -> int | None:
+        """The highest number in the copies of a file; None: there is no copy. TideError if some
+        exist and none is valid."""
+        found: list[int] = []
+
+        async def read_one(disk: Disk) -> None:
+            if (text := await read_file(disk, name)) is not None:
+                if not text.strip().isdigit() or len(text) > NUMBER_MAX_BYTES:
+                    detail = f"{name} holds {text[:NUMBER_MAX_BYTES]!r}, not a number"
+                    raise TideError(Code.CORRUPT, detail)
+                found.append(int(text))
+
+        errors = await _on_all(self._holders(), read_one)
+        if errors and not found:
+            raise errors[0]
+        if found:
+            self._current[name] = b"%d\n" % max(found)
+        return max(found, default=None)
+
+    async def write(self, name: str, content: bytes) -> None:
+        """Replace all copies, on stable storage. TideError if no disk took the content."""
+        async with self._writing:
+            self._current[name] = content
+            await self._write(name)
+
+    async def spread(self) -> None:
+        """Update all copies: a disk is new, or was out of service."""
+        async with self._writing:
+            for name in list(self._current):
+                try:
+                    await self._write(name)
+                except TideError as error:
+                    log.warning("%s is not updated: %s", name, error)
+
+    async def _write(self, name: str) -> None:
+        holders = list(self._holders())
+        errors = await _on_all(holders, partial(_replace, name, self._current[name]))
+        if len(errors) == len(holders):
+            raise errors[0] if errors else TideError(Code.DEVICE_ERROR, "no disk is in service")
+        for error in errors:
+            log.warning("a copy of %s is not updated: %s", name, error)
+
+
+async def _replace(name: str, content: bytes, disk: Disk) -> None:
+    await replace_file(disk, name, [content])
+
+
+async def _on_all(
+    holders: Sequence[Holder], work: Callable[[Disk], Awaitable[None]]
+) -> list[TideError]:
+    errors: list[TideError] = []
+
+    async def on_one(holder: Holder) -> None:
+        try:
+            await holder.perform(work)
+        except TideError as error:
+            errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for holder in holders:
+            nursery.start_soon(on_one, holder)
+    return errors
+
+
+async def read_file(disk: Disk, name: str) -> bytes | None:
+    """The content of a small file; None if it does not exist."""
+    if not disk.exists(name):
+        return None
+    file = disk.open(name)
+    try:
+        return await file.read(0, min(file.size(), FILE_MAX_BYTES))
+    finally:
+        file.close()

@@ -1,0 +1,287 @@
+"""The stores of all disks in service, as one: each call goes to the disk that has the chunk.
+
+A chunk is on one disk only, except at the end of a move, when two disks have equal replicas. During
+that step (``exclusively``) all calls that change the chunk or wait for a disk are held back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+
+import trio
+
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.messages.chunk import ChunkReport
+from ...fs.ports.disk import DiskSpace
+from ..storage.chunk import Chunk
+from ..storage.chunk_table import Entry
+from ..storage.staged_chunk import StagedChunk
+from ..storage.store import Store
+from .open_disk import OpenDisk
+from .space import choose, combined
+
+
+class Stores:
+    """Methods without a description are those of ``Store``. ``below(n)``: a random number."""
+
+    def __init__(self, below: Callable[[int], int]) -> None:
+        self.disks: list[OpenDisk] = []
+        """Replaced, never changed in place, so that a loop over it may wait."""
+        self.joining: OpenDisk | None = None
+        """A disk that is about to enter service: its chunks must not be created elsewhere."""
+        self.changes = 0
+        """How often replicas appeared or disappeared with a disk."""
+        self.creation_floor: int | None = 0
+        """No chunk is created at this version or an older one: it may have been on a failed disk,
+        and an empty replica would pass for the lost one. None: the leader, which names the
+        version, has not heard of the failure yet."""
+        self._below = below
+        self._staged: dict[int, OpenDisk] = {}
+        self._users: dict[int, int] = {}
+        self._exclusive: set[int] = set()
+        self._frozen: dict[int, int] = {}
+        self._released = trio.lowlevel.ParkingLot()
+
+    # --- which disk ----------------------------------------------------------------------------
+
+    def find(self, handle: int) -> OpenDisk | None:
+        """The disk that has a chunk in its index."""
+        for disk in self.disks:
+            if handle in disk.store.table.index:
+                return disk
+        return None
+
+    def of(self, handle: int) -> OpenDisk:
+        """Like ``find``; NO_CHUNK."""
+        disk = self.find(handle)
+        if disk is None:
+            raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
+        return disk
+
+    def accepting(self) -> list[OpenDisk]:
+        """The disks for new replicas: draining ones only if no other is left."""
+        return [disk for disk in self.disks if not disk.record.draining] or self.disks
+
+    def _place(self, handle: int) -> OpenDisk:
+        if self.joining is not None and self.joining.holds(handle):
+            raise TideError(Code.BUSY, f"chunk {handle:016x}: its disk is starting", delay_ms=100)
+        if not self.disks:
+            raise TideError(Code.DEVICE_ERROR, "no disk is in service")
+        disk = self.find(handle) or self._staged.get(handle)
+        return disk if disk is not None else choose(self.accepting(), self._below)
+
+    def space(self) -> DiskSpace:
+        """The space for new replicas; the replicas on draining disks count as used space."""
+        accepting = self.accepting()
+        total_bytes, free_bytes = combined(accepting)
+        counted = {disk.device for disk in accepting}
+        for disk in self.disks:
+            if disk.device not in counted:
+                total_bytes += disk.store.table.stored_bytes_guessed
+        return DiskSpace(total_bytes, free_bytes)
+
+    # --- the index -----------------------------------------------------------------------------
+
+    def entry(self, handle: int) -> Entry | None:
+        for disk in self.disks:
+            if (entry := disk.store.table.index.get(handle)) is not None:
+                return entry
+        return None
+
+    def version(self, handle: int) -> ChunkVersion | None:
+        entry = self.entry(handle)
+        return None if entry is None else entry.version
+
+    def lost(self, handle: int) -> int:
+        entry = self.entry(handle)
+        return 0 if entry is None else entry.lost
+
+    def handles(self) -> set[int]:
+        """All chunks that are indexed."""
+        return set().union(*(disk.store.table.index for disk in self.disks))
+
+    def reports(self, handles: Iterable[int]) -> list[ChunkReport]:
+        return [
+            ChunkReport(handle, entry.version, not entry.suspect)
+            for handle in sorted(handles)
+            if (entry := self.entry(handle)) is not None
+        ]
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether the inventory of every disk is complete."""
+        return all(disk.store.inventory.complete.is_set() for disk in self.disks)
+
+    @property
+    def has_unindexed(self) -> bool:
+        """Whether the header of some chunk was not read yet."""
+        for disk in self.disks:  # noqa: SIM110 (each request calls this; a generator is slower)
+            if disk.store.table.unindexed:
+                return True
+        return False
+
+    def is_unindexed(self, handle: int) -> bool:
+        """Whether ``index`` must be called before the chunk is used."""
+        return any(handle in disk.store.table.unindexed for disk in self.disks)
+
+    async def index(self, handle: int) -> None:
+        """Add a chunk to the index if it exists."""
+        for disk in self.disks:
+            await disk.store.inventory.load(ChunkHandle(handle))
+
+    # --- reading and writing -------------------------------------------------------------------
+
+    def create(self, handle: ChunkHandle, version: ChunkVersion, room_bytes: int) -> None:
+        """Create an empty chunk on a disk with this much free space."""
+        if self.creation_floor is None or version <= self.creation_floor:
+            raise TideError(
+                Code.OUT_OF_ORDER,
+                f"chunk {handle:016x} may have been on a failed disk: a write needs a new grant",
+            )
+        store = self._place(handle).store
+        store.check_room(room_bytes)
+        store.create(handle, version)
+
+    def writable(self, handle: int, version: int) -> Store | None:
+        """The store for a write, valid until the next await. None: call ``preload``."""
+        if handle in self._exclusive:
+            return None
+        if self._frozen and self._frozen.get(handle) == version:
+            raise TideError(
+                Code.OUT_OF_ORDER, f"chunk {handle:016x}: a move failed; a write needs a new grant"
+            )
+        return self.of(handle).store
+
+    async def preload(self, handle: int, offset: int, length: int) -> None:
+        async with self.using(handle) as store:
+            await store.preload(handle, offset, length)
+
+    def read_nowait(self, handle: int, offset: int, length: int) -> Buffer | None:
+        return self.of(handle).store.read_nowait(handle, offset, length)
+
+    async def read(self, handle: int, offset: int, length: int) -> Buffer:
+        async with self.using(handle) as store:
+            return await store.read(handle, offset, length)
+
+    async def sync(self, handle: int, since: int = 0) -> None:
+        async with self.using(handle) as store:
+            await store.sync(handle, since)
+
+    async def set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
+        if self.creation_floor is None and self.find(handle) is None:
+            # After NO_CHUNK, a leader that does not know of the failure declares the chunk lost.
+            raise TideError(Code.DEVICE_ERROR, f"chunk {handle:016x} may be on a failed disk")
+        async with self.using(handle) as store:
+            await store.set_version(handle, version_min, version, cut)
+
+    @asynccontextmanager
+    async def loaded(self, handle: int) -> AsyncIterator[Chunk]:
+        """The state of a chunk, which stays on its disk meanwhile."""
+        async with self.using(handle) as store:
+            with await store.table.load(handle) as chunk:
+                yield chunk
+
+    async def delete(self, chunks: Sequence[tuple[int, int]]) -> list[int]:
+        handles = [handle for handle, _ in chunks]
+        while not self._exclusive.isdisjoint(handles):
+            await self._released.park()
+        deleted: list[int] = []
+        errors: list[TideError] = []
+
+        async def delete_on(disk: OpenDisk, own: list[tuple[int, int]]) -> None:
+            try:
+                deleted.extend(await disk.store.delete(own))
+            except TideError as error:
+                errors.append(error)
+
+        with self._used(handles):
+            async with trio.open_nursery() as nursery:
+                for disk in self.disks:
+                    if own := [one for one in chunks if disk.holds(one[0])]:
+                        nursery.start_soon(delete_on, disk, own)
+        if errors:
+            raise errors[0]
+        return deleted
+
+    def stage(
+        self,
+        handle: ChunkHandle,
+        version: ChunkVersion,
+        room_bytes: int = 0,
+        target: OpenDisk | None = None,
+    ) -> StagedChunk:
+        """``target``: the disk to which the chunk moves."""
+        if handle in self._staged:
+            raise TideError(Code.BUSY, f"chunk {handle:016x} is already being copied")
+        disk = self._place(handle) if target is None else target
+        staged = disk.store.stage(handle, version, room_bytes)
+        self._staged[handle] = disk
+        staged.on_end = partial(self._unstage, handle)
+        return staged
+
+    def _unstage(self, handle: int) -> None:
+        del self._staged[handle]
+        self._released.unpark_all()
+
+    def is_staging_on(self, disk: OpenDisk) -> bool:
+        """Whether a copy to this disk is in progress."""
+        return disk in self._staged.values()
+
+    async def wait_unstaged(self, disk: OpenDisk) -> None:
+        """Return when no chunk of this disk is being copied to another one."""
+        while any(map(disk.holds, self._staged)):
+            await self._released.park()
+
+    # --- moves ---------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def using(self, handle: int) -> AsyncIterator[Store]:
+        """The store of a chunk, which stays on its disk meanwhile. NO_CHUNK."""
+        while handle in self._exclusive:
+            await self._released.park()
+        with self._used((handle,)):
+            yield self.of(handle).store
+
+    @contextmanager
+    def _used(self, handles: Sequence[int]) -> Iterator[None]:
+        for handle in handles:
+            self._users[handle] = self._users.get(handle, 0) + 1
+        try:
+            yield
+        finally:
+            for handle in handles:
+                self._users[handle] -= 1
+                if not self._users[handle]:
+                    del self._users[handle]
+            if self._exclusive:
+                self._released.unpark_all()
+
+    @asynccontextmanager
+    async def exclusively(self, handle: int) -> AsyncIterator[None]:
+        """Wait for the calls in progress on a chunk, and hold back new ones."""
+        while handle in self._exclusive:
+            await self._released.park()
+        self._exclusive.add(handle)
+        try:
+            while handle in self._users:
+                await self._released.park()
+            yield
+        finally:
+            self._exclusive.remove(handle)
+            self._released.unpark_all()
+
+    def freeze(self, handle: int, version: int) -> None:
+        """Refuse writes at this version: a failed disk may hold a second replica that has it, and
+        replicas with equal versions must have equal bytes."""
+        self._frozen[handle] = version
+
+    async def discard(self, disk: OpenDisk, chunks: Sequence[tuple[int, int]]) -> None:
+        """Delete second replicas. A disk that cannot delete them must leave service."""
+        with suppress(TideError):
+            await disk.store.delete(chunks)
+        if any(disk.holds(handle) for handle, _ in chunks):
+            disk.fail(TideError(Code.DEVICE_ERROR, "a duplicate replica cannot be deleted"))

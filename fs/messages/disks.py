@@ -1,0 +1,114 @@
+"""Requests about the disks of chunkservers (method numbers 0x0c5.).
+
+A command sends its request to the leader, which passes it on to the chunkserver. The chunkserver
+stores its disks itself; the replicated state has no record of them.
+"""
+
+from .base import Message, Request, method
+
+OK, DRAINING, FAILED = "ok", "draining", "failed"
+ADD, DRAIN, UNDO_DRAIN, REMOVE = "add", "drain", "undo-drain", "remove"
+
+DISKS_MAX = 128
+"""Of one chunkserver."""
+PATH_MAX_BYTES = 1024
+
+
+class DiskStatus(Message):
+    """One disk. ``state``: OK, DRAINING or FAILED. ``cause``: why the disk failed, or why its
+    drain does not progress. The figures of a failed disk are 0."""
+
+    path: str
+    id: str
+    state: str
+    cause: str
+    total_bytes: int
+    free_bytes: int
+    stored_bytes: int
+    chunks: int
+
+
+class Disks(Message):
+    """The disks of one chunkserver. ``changed``: the request was not a repetition."""
+
+    disks: list[DiskStatus]
+    changed: bool = False
+
+
+class ServerDisks(Message):
+    """The disks of a chunkserver; if it is not ``up``, as last reported, or none. ``error``: why a
+    chunkserver that is up did not list them."""
+
+    server: int
+    host: str
+    up: bool
+    error: str
+    disks: list[DiskStatus]
+
+
+class ClusterDisks(Message):
+    """All chunkservers, by id."""
+
+    servers: list[ServerDisks]
+
+
+# --- command to leader -------------------------------------------------------------------------
+
+
+@method(0x0C50)
+class ListDisks(Request[ClusterDisks]):
+    """The disks of one chunkserver, or of all (0)."""
+
+    server: int = 0
+
+
+@method(0x0C51)
+class ChangeDisk(Request[Disks]):
+    """Apply ``action`` (ADD, DRAIN, UNDO_DRAIN, REMOVE) to a disk of a chunkserver.
+
+    WOULD_BLOCK: a failed disk may have the last replica of a chunk, and ``accept_loss`` is not set.
+    ACCESS_DENIED: this machine may not add a disk to that chunkserver. Others as for ApplyToDisk.
+    """
+
+    server: int
+    action: str
+    path: str
+    accept_loss: bool = False
+
+
+# --- leader to chunkserver ---------------------------------------------------------------------
+
+
+@method(0x0C52)
+class GetDisks(Request[Disks]):
+    """The current state of all disks."""
+
+
+@method(0x0C53)
+class ApplyToDisk(Request[Disks]):
+    """The change is on stable storage when this returns; a drain continues in the background.
+
+    FOREIGN_FOLDER: the directory cannot be a disk. IN_USE: another process uses it, or the disk
+    cannot be drained or removed. INVALID: the path is not valid, or not that of a disk.
+    """
+
+    action: str
+    path: str
+
+
+# --- chunkserver to leader ---------------------------------------------------------------------
+
+
+class DisksNoted(Message):
+    """``version``: after a loss, a chunk version above all that were granted so far."""
+
+    version: int
+
+
+@method(0x0C54)
+class ReportDisks(Request[DisksNoted]):
+    """Sent before the list of chunks and with each heartbeat, by a chunkserver that has a disk
+    table. ``after_loss``: a disk has failed since the last report."""
+
+    disks: list[DiskStatus]
+    after_loss: bool

@@ -1,0 +1,117 @@
+"""The leader's part of `tidefs disk`: it checks a request, and passes it on to the chunkserver."""
+
+from ...fs.errors import Code, TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.access import OWNER
+from ...fs.messages.disks import (
+    ADD,
+    DISKS_MAX,
+    FAILED,
+    PATH_MAX_BYTES,
+    REMOVE,
+    ApplyToDisk,
+    ChangeDisk,
+    ClusterDisks,
+    Disks,
+    DisksNoted,
+    GetDisks,
+    ListDisks,
+    ReportDisks,
+    ServerDisks,
+)
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.ports.network import Speaker
+from ..chunks.last_copies import files_only_on
+from ..chunks.locations import Chunkserver
+from ..state.read_requests import Answer
+from .leader import Leader
+
+LIST_TIMEOUT_MS = 3_000
+CHANGE_TIMEOUT_MS = 55_000
+NO_SERVER = 0
+OLD_RELEASE = "runs a release without disk commands: upgrade it"
+
+
+class DiskRequests:
+    """The answers of one leader."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._servers = leader.chunks.servers
+        self._connections = leader.chunks.connections
+
+    def report(self, server: int, request: ReportDisks) -> Answer:
+        """See the request."""
+        if len(request.disks) > DISKS_MAX:
+            raise TideError(Code.TOO_LARGE, f"a chunkserver has at most {DISKS_MAX} disks")
+        chunks = self._leader.chunks
+        if self._servers.set_disks(server, request.disks):
+            chunks.changed()
+        return Answer(DisksNoted(chunks.versions.next() if request.after_loss else 0))
+
+    async def list_all(self, request: ListDisks) -> Answer:
+        """See the request."""
+        records = self._leader.state.servers()
+        hosts = {one.server: one.host for one in records if one.role == CHUNKSERVER}
+        hosts |= {one.server: one.place.host for one in self._servers.all()}
+        wanted = [server for server in sorted(hosts) if request.server in (0, server)]
+        outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
+        found = []
+        for server in wanted:
+            outcome, known = outcomes[server], self._servers.get(server)
+            is_up, error = self._servers.is_up(server), ""
+            disks = [] if known is None else list(known.disks)
+            if isinstance(outcome, Disks):
+                disks = outcome.disks
+            elif isinstance(outcome, TideError) and is_up:
+                error = OLD_RELEASE if outcome.code is Code.UNKNOWN_METHOD else str(outcome)
+            found.append(ServerDisks(server, hosts[server], is_up, error, disks))
+        return Answer(ClusterDisks(found))
+
+    async def change(self, request: ChangeDisk, speaker: Speaker | None) -> Answer:
+        """See the request."""
+        if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
+            raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
+        if request.action == ADD:
+            self._check_may_add(request.server, speaker)
+        server = self._servers.get(request.server)
+        name = f"chunkserver {server_name(ServerId(request.server))}"
+        if server is None or not server.connected:
+            raise TideError(Code.UNAVAILABLE, f"{name} is down: start it first")
+        try:
+            if request.action == REMOVE and not request.accept_loss:
+                await self._check_no_loss(server, request.path)
+            order = ApplyToDisk(request.action, request.path)
+            return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
+        except TideError as error:
+            if error.code is Code.UNKNOWN_METHOD:
+                raise TideError(Code.NOT_SUPPORTED, f"{name} {OLD_RELEASE}") from None
+            raise
+
+    def _check_may_add(self, server: int, speaker: Speaker | None) -> None:
+        """Access to the files does not allow writing to the directories of another machine."""
+        if speaker is None or speaker.number == OWNER:
+            return
+        access = self._leader.state.access(speaker.number)
+        if access is None or not (access.is_owner or (CHUNKSERVER, server) in access.servers):
+            raise TideError(
+                Code.ACCESS_DENIED,
+                "this machine may not add a disk to that chunkserver: use the machine of the"
+                " chunkserver, or one with a metaserver",
+            )
+
+    async def _check_no_loss(self, server: Chunkserver, path: str) -> None:
+        """Once a failed disk is removed, chunks without another replica count as lost."""
+        disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks
+        failed = {one.id for one in disks if one.state == FAILED and one.id}
+        if not failed or any(one.path == path and one.id not in failed for one in disks):
+            return
+        await self._leader.chunks.wait_settled()
+        if server.is_listing or not failed <= {d.id for d in server.disks if d.state == FAILED}:
+            raise TideError(Code.BUSY, "the chunkserver is reporting its replicas", delay_ms=200)
+        if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
+            shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
+            raise TideError(
+                Code.WOULD_BLOCK,
+                f"{path} may have the last replica of {len(files):,} files (inode {shown})",
+            )

@@ -1,0 +1,194 @@
+"""Simulated disks that fail, hang, are absent and return; and where new replicas go."""
+
+import pytest
+import trio
+from tidefs.chunkserver.disks.monitored import UNREADABLE_FILES_MAX
+from tidefs.chunkserver.leader_fence import load_term_fence
+from tidefs.chunkserver.storage.chunk_format import chunk_path
+from tidefs.chunkserver.write_floor import load_write_floor
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import MIB
+from tidefs.fs.messages.disks import ADD, FAILED, OK, REMOVE
+from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
+from tidefs.tests.chunkserver.store_bench import refused, refused_later
+
+
+async def fill(machine):
+    """Two disks with chunks; the handles by disk."""
+    await machine.apply(ADD, SECOND)
+    for handle in range(1, 21):
+        await machine.put(handle, b"%d" % handle)
+    return {disk.path: sorted(disk.handles()) for disk in machine.stores.disks}
+
+
+@pytest.mark.parametrize("code", [Code.DEVICE_ERROR, Code.READ_ONLY])
+@pytest.mark.parametrize(("bad", "good"), [(FIRST, SECOND), (SECOND, FIRST)])
+def test_a_failed_disk_costs_only_its_own_replicas(bad, good, code):
+    async def main():
+        async with Machine().running() as machine:
+            held = await fill(machine)
+            machine.disk(bad).error = code
+            assert await refused_later(machine.put(held[bad][0], b"x")) is Code.DEVICE_ERROR
+            await machine.until(lambda: not machine.disk(bad).is_claimed)
+            assert machine.states() == {bad: FAILED, good: OK}
+            assert sorted(machine.stores.handles()) == held[good]
+            for handle in held[good]:
+                await machine.put(handle, b"still", 10)
+
+    in_virtual_time(main)
+
+
+def test_one_failed_fsync_fails_the_disk_and_one_unreadable_file_does_not():
+    async def main():
+        async with Machine().running() as machine:
+            held = await fill(machine)
+            port = machine.stores.disks[0].disk
+            for number in range(UNREADABLE_FILES_MAX - 1):
+                port.read_failed(f"file {number}", TideError(Code.DEVICE_ERROR, "reading"))
+            await trio.sleep(10)
+            assert machine.states() == {FIRST: OK, SECOND: OK}
+            await machine.put(held[SECOND][0], b"in use")
+            machine.disk(SECOND).failing.add(chunk_path(held[SECOND][0]))
+            await refused_later(machine.put(held[SECOND][0], b"x" * MIB, MIB))
+            await machine.until(lambda: machine.states() == {FIRST: OK, SECOND: FAILED})
+
+    in_virtual_time(main)
+
+
+def test_a_hung_disk_fails_and_releases_those_who_wait():
+    async def main():
+        async with Machine().running() as machine:
+            held = await fill(machine)
+            machine.disk(SECOND).hangs = True
+            machine.tasks.start_soon(machine.disks.files.write, "term", b"9\n")
+            assert await refused_later(machine.put(held[SECOND][0], b"x")) is Code.DEVICE_ERROR
+            assert "did not complete" in machine.disks.status()[1].cause
+            assert await refused_later(machine.apply(ADD, SECOND)) is Code.IN_USE
+            await machine.apply(REMOVE, SECOND)
+            assert (await load_term_fence(machine.disks.files)).term == 9
+            machine.disk(SECOND).hangs = False
+
+    in_virtual_time(main)
+
+
+def test_without_the_first_disk_the_server_keeps_its_other_disks_term_and_floor():
+    async def main():
+        async with Machine().running() as machine:
+            await (await load_term_fence(machine.disks.files)).accept(None, 4)
+            await (await load_write_floor(machine.disks.files)).set(77)
+            held = await fill(machine)
+        unmounted = machine.devices.pop(FIRST)
+        async with machine.running():
+            assert machine.states() == {FIRST: FAILED, SECOND: OK}
+            assert sorted(machine.stores.handles()) == held[SECOND]
+            fence = await load_term_fence(machine.disks.files)
+            assert (fence.term, (await load_write_floor(machine.disks.files)).version) == (4, 77)
+            await fence.accept(None, 5)
+            assert await refused_later(machine.apply(ADD, FIRST)) is Code.FOREIGN_FOLDER
+            assert machine.disk(FIRST).names("") == []
+        machine.devices[FIRST] = unmounted
+        async with machine.running():
+            assert len(machine.stores.handles()) == 20
+            assert (await load_term_fence(machine.disks.files)).term == 5
+
+    in_virtual_time(main)
+
+
+@pytest.mark.parametrize("online", [False, True])
+@pytest.mark.parametrize("bad", [FIRST, SECOND])
+def test_a_disk_that_returns_has_its_stale_replicas_deleted(bad, online):
+    async def check(machine, stale):
+        assert sum(machine.chunks().values()) == 20
+        assert (await machine.get(stale), machine.stores.version(stale)) == (b"newer", 9)
+
+    async def main():
+        async with Machine().running() as machine:
+            stale = (await fill(machine))[bad][0]
+            machine.disk(bad).error = Code.DEVICE_ERROR
+            await machine.until(lambda: machine.states()[bad] == FAILED)
+            machine.stores.creation_floor = 5
+            await machine.put(stale, b"newer", version=9)
+            if online:
+                machine.disk(bad).error = None
+                await machine.apply(ADD, bad)
+                await check(machine, stale)
+        async with machine.running():
+            await check(machine, stale)
+
+    in_virtual_time(main)
+
+
+def test_a_disk_that_returns_may_have_lost_unsynced_bytes():
+    async def main():
+        async with Machine().running() as machine:
+            handle = (await fill(machine))[SECOND][0]
+            store, device = machine.stores.writable(handle, 1), machine.disk(SECOND)
+            store.write_nowait(handle, 1, MIB, memoryview(b"x" * MIB))
+            device.error = Code.DEVICE_ERROR
+            await machine.until(lambda: machine.states()[SECOND] == FAILED)
+            device.error = None
+            await machine.apply(ADD, SECOND)
+            assert not machine.stores.reports([handle])[0].clean
+
+    in_virtual_time(main)
+
+
+def test_a_chunk_of_a_failed_disk_is_not_created_again_at_its_version():
+    async def main():
+        async with Machine().running() as machine:
+            lost, stores = (await fill(machine))[SECOND][0], machine.stores
+            machine.disk(SECOND).error = Code.DEVICE_ERROR
+            await machine.until(lambda: machine.states()[SECOND] == FAILED)
+            assert refused(lambda: stores.create(lost, 1, 0)) is Code.OUT_OF_ORDER
+            assert await refused_later(stores.set_version(lost, 1, 2, -1)) is Code.DEVICE_ERROR
+
+    in_virtual_time(main)
+
+
+def test_the_server_ends_with_its_last_disk():
+    async def main():
+        async with Machine().running() as machine:
+            await fill(machine)
+            machine.disk(FIRST).error = machine.disk(SECOND).error = Code.DEVICE_ERROR
+            await trio.sleep_forever()
+
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(TideError, match="all disks have failed"), flatten_subgroups=True
+    ):
+        in_virtual_time(main)
+
+
+def test_configured_disks_are_added_once_and_stay_removed():
+    async def main():
+        machine = Machine()
+        machine.configured = SECOND, THIRD
+        machine.disk(THIRD).open("holiday.jpg", create=True)
+        machine.disk("/etc").error = Code.READ_ONLY
+        async with machine.running():
+            assert machine.states() == {FIRST: OK, SECOND: OK, THIRD: FAILED}
+            assert "holiday.jpg" in machine.disks.status()[2].cause
+            assert await refused_later(machine.apply(ADD, "/fourth")) is Code.BAD_CONFIG
+            assert machine.disk("/fourth").names("") == []
+            await machine.apply(REMOVE, SECOND)
+            assert machine.disk(SECOND).names("") == []
+        del machine.devices[THIRD]
+        async with machine.running():
+            assert machine.states() == {FIRST: OK, THIRD: OK}
+
+    in_virtual_time(main)
+
+
+def test_new_chunks_go_by_free_space_and_a_file_system_counts_once():
+    async def main():
+        machine = Machine()
+        for path, size in ((FIRST, 4000), (SECOND, 1000), (THIRD, 4000)):
+            machine.disk(path).capacity_bytes = size * MIB
+        machine.disk(THIRD).device = FIRST
+        machine.configured = SECOND, THIRD
+        async with machine.running():
+            assert machine.stores.space().total_bytes == 5000 * MIB
+            for handle in range(1, 501):
+                machine.stores.create(handle, 1, 0)
+            assert 60 < machine.chunks()[SECOND] < 125
+
+    in_virtual_time(main)

@@ -1,0 +1,127 @@
+"""``tidefs disk`` on clusters of real processes, while files are used."""
+
+import json
+import os
+import shutil
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.tests.deploy.private_machine import Machine
+from tidefs.tests.deploy.verifying_writer import VerifyingWriter
+from tidefs.tests.waiting import wait_until
+
+
+def listed(cluster):
+    disks = json.loads(cluster.call("disk", "list", cluster.folder, "--json").stdout)["disks"]
+    return {one["path"]: one for one in disks}
+
+
+def alerts(cluster, name):
+    return [text for text in cluster.status()["problems"] if name in text]
+
+
+def store_files(point, count=20):
+    content = {point / f"file-{number}": os.urandom(40_000) for number in range(count)}
+    for path, data in content.items():
+        with path.open("wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+    return content
+
+
+@pytest.mark.mount
+def test_disks_are_added_drained_and_lost_under_a_verifying_workload(make_cluster, tmp_path):
+    cluster = make_cluster(chunkservers=2, replicas=2, repair_after="1s")
+    first, second, third = cluster.folder / "chunk-1/data", tmp_path / "second", tmp_path / "third"
+
+    def disk(action, path, *options):
+        return cluster.call("disk", action, cluster.folder, "chunk-1", path, *options).stdout
+
+    point = cluster.mount()
+    content = store_files(point)
+    writer = VerifyingWriter(point / "work", blocks=40)
+    writer.prepare()
+    writer.start()
+    try:
+        second.mkdir()
+        third.mkdir()
+        assert "is in service" in disk("add", second)
+        assert "already in service" in disk("add", second)
+        assert "is empty" in disk("drain", first)
+        assert listed(cluster)[str(first)]["state"] == "drained"
+        assert "is removed" in disk("remove", first)
+        disk("add", third)
+        second.rename(tmp_path / "unplugged")
+        (problem,) = wait_until(lambda: alerts(cluster, "has failed"))
+        assert f"on {os.uname().nodename}, disk {second} of chunk" in problem
+        wait_until(lambda: listed(cluster)[str(third)]["chunks"] >= 23)
+        (tmp_path / "unplugged").rename(second)
+        disk("add", second)
+    finally:
+        writer.stop()
+    assert not writer.failure
+    cluster.umount(point)
+    cluster.down()
+    cluster.up()
+    assert cluster.healthy()
+    assert [*listed(cluster)][:2] == [str(second), str(third)]
+    assert [*first.iterdir()] == []
+    cluster.mount()
+    assert {path: path.read_bytes() for path in content} == content
+    cluster.call("fsck", cluster.folder, "--read")
+
+
+@pytest.mark.mount
+def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
+    make_cluster, tmp_path
+):
+    cluster = make_cluster()
+    first, second = cluster.folder / "chunk-1/data", tmp_path / "second"
+    second.mkdir()
+    cluster.call("disk", "add", cluster.folder, "chunk-1", second)
+    point = cluster.mount()
+    store_files(point)
+    cluster.umount(point)
+    cluster.down()
+    shutil.rmtree(first)
+    cluster.up()
+    wait_until(lambda: cluster.status()["chunks_missing_copies"])
+    assert alerts(cluster, "unmounted, or emptied")
+    assert not alerts(cluster, "lost")
+    assert not first.exists()
+    remove = "disk", "remove", cluster.folder, "chunk-1", first
+    refused = cluster.call(*remove, check=False)
+    assert refused.returncode == Exit.USAGE
+    assert "may have the last replica of" in refused.stderr
+    cluster.call(*remove, "--yes")
+    wait_until(lambda: alerts(cluster, "lost"))
+    assert [*listed(cluster)] == [str(second)]
+
+
+@pytest.mark.mount
+@pytest.mark.slow
+def test_an_unmounted_file_system_fails_and_its_mount_point_stays_empty():
+    machine = Machine()
+    try:
+        cluster, point, disk = (machine.folder / name for name in ("cluster", "mnt", "disk"))
+
+        def tidefs(*words):
+            return machine.tidefs(*words, by=machine.root).stdout
+
+        machine.root("mkdir", point, disk)
+        machine.root("mount", "-t", "tmpfs", "-o", "size=200m,mode=700", "disk", disk)
+        tidefs("up", cluster, "--chunkservers", "2", "--replicas", "2")
+        tidefs("disk", "add", cluster, "chunk-1", disk)
+        tidefs("disk", "drain", cluster, "chunk-1", cluster / "chunk-1/data")
+        tidefs("mount", cluster, point)
+        write = 'head -c 3000000 /dev/urandom | tee "$1" > "$2" && sync "$2"'
+        machine.root("sh", "-c", write, "sh", machine.folder / "before", point / "before")
+        machine.root("umount", "--lazy", disk)
+        machine.root("sh", "-c", write, "sh", machine.folder / "after", point / "after")
+        wait_until(lambda: "failed" in tidefs("disk", "list", cluster))
+        for name in ("before", "after"):
+            machine.root("cmp", machine.folder / name, point / name)
+        assert [*disk.iterdir()] == []
+    finally:
+        machine.close()

@@ -1,0 +1,34 @@
+"""The health checks of disks, from what a chunkserver has reported."""
+
+from types import SimpleNamespace
+
+import pytest
+from tidefs.fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
+from tidefs.fs.messages.health import NOTICE, WARNING
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.metaserver.chunks.locations import Chunkservers
+from tidefs.metaserver.service.health.disks import check as check_disks
+
+
+@pytest.mark.parametrize(
+    ("state", "cause", "free_bytes", "expected"),
+    [
+        (OK, "", 50, []),
+        (OK, "", 49, [("DISK_NEARLY_FULL", WARNING)]),
+        (FAILED, "Input/output error", 0, [("DISK_FAILED", WARNING)]),
+        (DRAINING, "", 0, [("DISK_DRAINING", NOTICE)]),
+        (DRAINING, "no space left", 0, [("DISK_DRAIN_STALLED", WARNING)]),
+    ],
+)
+def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expected):
+    servers = Chunkservers(dead_ns=1)
+    servers.register(ServerPlace(9, "alpha", []), 1, 1000, 1000, 0)
+    servers.set_disks(9, [DiskStatus("/mnt/sdb", "1", state, cause, 1000, free_bytes, 10, 3)])
+    leader = SimpleNamespace(chunks=SimpleNamespace(servers=servers))
+    found = list(check_disks(leader))
+    assert [(one.name, one.severity) for one in found] == expected
+    assert all(part in one.cause for one in found for part in ("alpha", "/mnt/sdb", cause))
+
+    servers.register(ServerPlace(9, "alpha", []), 1, 1000, 1000, 0)
+    servers.report(9, [], last=True)  # started again without a disk table
+    assert not list(check_disks(leader))
