@@ -46,6 +46,8 @@ class Collecting:
         self._later = HandleSet()
         """Suspects that were looked at, and may become garbage."""
         self._later_ns = 0
+        self.held = HandleSet()
+        """Chunks that no file has, and that are kept until a recovery is accepted."""
 
     def suspect(self, handle: int) -> None:
         """Look at this chunk."""
@@ -64,6 +66,9 @@ class Collecting:
             self._suspects.update(self._later)
             self._later.clear()
             self._later_ns = self._clock.now_ns() + self._pause_ns
+        if self.held and not self._state.tables.recoveries.holds(self.held.first()):
+            self._suspects.update(self.held)
+            self.held.clear()
         if not self._suspects:
             return False
         try:
@@ -91,6 +96,9 @@ class Collecting:
         )
         garbage: dict[int, list[Garbage]] = {}
         for handle in handles:
+            if chunks[handle] is None and self._state.tables.recoveries.holds(handle):
+                self.held.add(handle)
+                continue
             up = [server for server in servers.holders(handle) if server.connected]
             for server in up:
                 if found := self._garbage.garbage_on(server, [handle], view, now_ns):

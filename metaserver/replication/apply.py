@@ -5,15 +5,14 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from ...fs.codec import decode, unpack
 from ...fs.errors import TideError
 from ...fs.messages.base import Message
 from ...fs.ports.clock import Clock
-from ..raft.contract import Kind, Record
+from ..raft.contract import Record
 from ..state.effects import Effect
-from ..state.entries import Entry, Noop, SetMembers
 from ..state.machine import State
 from ..storage.log import Log
+from ..storage.log_entries import entry_of
 from ..storage.store import Store
 from .log_tail import LogTail
 
@@ -91,7 +90,7 @@ class Applier:
 
     def _apply(self, record: Record) -> None:
         # From the bytes, as at a replay: what was logged is what is applied.
-        entry = decode(Entry, record.body) if record.kind is Kind.ENTRY else self._entry_of(record)
+        entry = entry_of(record, self.state.totals.time_ns)
         assert entry.index == record.index, (entry.index, record.index)
         self._half_applied = True
         applied = self.state.apply(entry)
@@ -104,21 +103,6 @@ class Applier:
             self.commit()
         elif self._uncommitted == 1:
             self._some_uncommitted.set()
-
-    def _entry_of(self, record: Record) -> Entry:
-        """A record that consensus made for itself, as an entry: the same on every member."""
-        members = record.kind is Kind.MEMBERS
-        return Entry(
-            index=record.index,
-            term=record.term,
-            time_ns=self.state.totals.time_ns,
-            session=0,
-            slot=0,
-            sequence=0,
-            method=SetMembers.METHOD if members else Noop.METHOD,
-            fields=[unpack(record.body)] if members else [],
-            payload=b"",
-        )
 
     def replace(self, store: Store, state: State) -> None:
         """Continue with these, of which all is committed. The old store is closed."""

@@ -56,6 +56,9 @@ class Driver:
         """To look at."""
         self.space = space
         self.group_clock = GroupClock(clock)
+        self.former_members: dict[int, bool] = {}
+        """The members of replaced groups that this process has met, and whether they have stopped
+        (``fencing.py``)."""
         self._stores = recovered.stores
         self._checkpoints = recovered.checkpoints
         self._clock = clock

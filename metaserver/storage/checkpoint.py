@@ -33,7 +33,7 @@ FOLDER = "checkpoints"
 KEPT = 2
 _NEW = f"{FOLDER}/new"
 _OLD = f"{FOLDER}/old"
-_STATE = "state"
+STATE = "state"
 _MANIFEST = "manifest"
 _INCREMENT = "changes-"
 _FORMAT = 2
@@ -66,7 +66,7 @@ class Checkpoint(NamedTuple):
     @property
     def state_path(self) -> str:
         """For ``Stores.open_copy``."""
-        return f"{self.folder}/{_STATE}"
+        return f"{self.folder}/{STATE}"
 
 
 class _Noted(NamedTuple):
@@ -151,13 +151,8 @@ class Checkpoints:
         try:
             # No await before this one: the copy begins at once, so it is of ``index``.
             store.changed.take()
-            await store.copy_to(f"{_NEW}/{_STATE}")
-            file = self._disk.open(f"{_NEW}/{_STATE}")
-            try:
-                await file.sync()
-                length, digest = await _digest(file)
-            finally:
-                file.close()
+            await store.copy_to(f"{_NEW}/{STATE}")
+            length, digest = await self._sync_copy(_NEW)
             manifest = Manifest(_FORMAT, self._cluster, index, term, length, digest)
             await self._write_manifest(_NEW, manifest)
             folder = await self._put_in_place(_NEW, index)
@@ -167,6 +162,15 @@ class Checkpoints:
         self._noted = _Noted(folder, index, store.changed)
         found = await self.found()
         return await self._keep(found[:KEPT])
+
+    async def _sync_copy(self, folder: str) -> tuple[int, int]:
+        """Sync the copy of a state in a folder; returns its length and checksum."""
+        file = self._disk.open(f"{folder}/{STATE}")
+        try:
+            await file.sync()
+            return await _digest(file)
+        finally:
+            file.close()
 
     async def add_changes(self, store: Store, index: int, term: int) -> bool:
         """Add to the newest checkpoint what has changed since, as ``make`` copies everything.
@@ -253,6 +257,11 @@ class Checkpoints:
         manifest = Manifest(_FORMAT, self._cluster, index, term, length, checksum, received=True)
         await self._write_manifest(folder, manifest)
         return Checkpoint(await self._put_in_place(folder, index), manifest)
+
+    async def adopt_copy(self, folder: str, index: int, term: int) -> Checkpoint:
+        """As ``adopt``, for a `state` that ``Store.copy_to`` has just written."""
+        length, digest = await self._sync_copy(folder)
+        return await self.adopt(folder, index=index, term=term, length=length, checksum=digest)
 
     async def update_manifest(
         self, checkpoint: Checkpoint, index: int, term: int, *, received: bool

@@ -41,8 +41,15 @@ async def format_folder(
     if strange := strange_names(disk, HARD_STATE_NAMES):
         raise not_vacant(folder, strange)
     (await HardStateFile.open(disk)).close()
-    await make_ours(disk, identity, _lines(founders))
+    await write_identity(disk, identity, founders)
     return True
+
+
+async def write_identity(
+    disk: Disk, identity: Identity, founders: Sequence[ServerPlace] | None
+) -> None:
+    """The last step of formatting a folder."""
+    await make_ours(disk, identity, _lines(founders))
 
 
 async def open_folder(

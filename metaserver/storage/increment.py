@@ -7,7 +7,7 @@ what has changed, like a minor compaction in Bigtable (Chang et al. 2006, sectio
 
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -26,6 +26,7 @@ _BLOCK_BYTES = 256 * KIB
 
 Pair = tuple[bytes, bytes | None]
 """A key and its value. None: it was removed."""
+P = TypeVar("P", bound=Pair)
 
 
 class Header(Message):
@@ -96,9 +97,9 @@ async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable
     await disk.sync_folder(path.rpartition("/")[0])
 
 
-def in_blocks(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
+def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:
     """The pairs in lists that are neither long nor large."""
-    block: list[Pair] = []
+    block: list[P] = []
     size = 0
     for pair in pairs:
         block.append(pair)

@@ -111,6 +111,12 @@ class LmdbKeyValue:
         with self._env.begin() as reading:
             yield ((key, reading.get(key)) for key in keys)
 
+    @contextmanager
+    def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        """All committed data as it is now, whatever is committed later."""
+        with self._env.begin() as reading, reading.cursor() as cursor:
+            yield cursor.iternext()
+
     def check(self) -> None:
         """Sync all that was committed. CORRUPT: see ``_sync``."""
         _sync(self._env, self._folder)

@@ -57,6 +57,10 @@ class Store(Protocol):
         later."""
         ...
 
+    def all_pairs(self) -> AbstractContextManager[Iterator[tuple[bytes, bytes]]]:
+        """All committed data as it is now, in key order, whatever is committed later."""
+        ...
+
     async def check(self) -> None:
         """CORRUPT as for ``copy_to``. Otherwise all committed data can be read."""
         ...

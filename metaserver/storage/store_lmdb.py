@@ -131,6 +131,11 @@ class LmdbStore:
         with self._reading(), self._kv.pairs(keys) as pairs:
             yield pairs
 
+    @contextmanager
+    def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        with self._reading(), self._kv.all_pairs() as pairs:
+            yield pairs
+
     async def check(self) -> None:
         with self._reading(), self._trust.in_doubt():
             await trio.to_thread.run_sync(self._kv.check)

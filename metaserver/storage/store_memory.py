@@ -78,6 +78,10 @@ class MemoryStore:
     def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[Pair]]:
         yield iter([(key, self._kv.get(key)) for key in keys])
 
+    @contextmanager
+    def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        yield iter(list(self._kv.scan(b"")))
+
     async def check(self) -> None:
         """Memory loses nothing."""
 

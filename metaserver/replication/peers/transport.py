@@ -78,6 +78,8 @@ class Transport:
         self._links: dict[int, _Link] = {}
         self._once = Once(log)
         self._deliver = deliver
+        self.on_fenced: Callable[[str], None] = lambda cause: None
+        """Called when a member reports that a recovery has replaced the group of this one."""
         self._follow_addresses()
 
     def learn(self, configuration: Configuration) -> None:
@@ -188,7 +190,9 @@ class Transport:
                 try:
                     await self._hold(link, backoff)
                 except TideError as error:
-                    if error.code is not Code.BUSY:
+                    if error.code is Code.FENCED:
+                        self.on_fenced(error.detail)
+                    elif error.code is not Code.BUSY:
                         self._once.warn(name, "no connection to metaserver %s: %s", name, error)
                 await trio.sleep(backoff.next_ms() / 1000)
 
@@ -221,7 +225,7 @@ class Transport:
         )
         for address in self._addresses.addresses(server):
             try:
-                peer = await self._connect(address, handler)
+                peer = await self.connect_to(address, handler)
             except TideError as error:
                 if last.code is Code.DISCONNECTED or error.code is not Code.DISCONNECTED:
                     last = error
@@ -232,7 +236,8 @@ class Transport:
             peer.close("the address belongs to another member")
         raise last
 
-    async def _connect(self, address: str, handler: Handler) -> Peer:
+    async def connect_to(self, address: str, handler: Handler = no_requests) -> Peer:
+        """A new connection to whichever metaserver of the cluster has this address."""
         with trio.move_on_after(MEMBER_CONNECT_TIMEOUT_MS / 1000):
             return await connect(
                 self._ports,

@@ -1,0 +1,114 @@
+"""``tidefs backup``: save the metadata of a running cluster to a file, and restore it."""
+
+from pathlib import Path
+
+import click
+import trio
+
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.meta import GetStatus
+from ...fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
+from ..admin.leader_client import LeaderClient
+from ..admin.rpc_client import run_with_client
+from ..admin.sources import HELP
+from ..admin.target import Target
+from ..console import count
+from ..local_cluster.access import check_own_address
+from ..recovery import backups, restoration
+from ..recovery.question import confirm
+from .recover import configuration, destination, yes_option
+
+_source = click.argument("source", metavar="SOURCE")
+_file = click.argument("file", metavar="FILE", type=click.Path(path_type=Path, readable=False))
+
+
+@click.group(
+    help="Save the metadata of a cluster to one file, and restore it after the loss of all"
+    " metaservers.\n\nA backup has names, attributes, small files and the key of the cluster's"
+    f" authority. It does not have the chunks.\n\nSOURCE is {HELP}."
+)
+def backup() -> None:
+    """The subcommands are below."""
+
+
+@backup.command(short_help="Save the metadata while files are used")
+@_source
+@_file
+def create(source: str, file: Path) -> None:
+    """Save the metadata of the running cluster SOURCE, as it is at one moment, to FILE.
+
+    FILE gets mode 600, and replaces an earlier backup only when it is complete and verified.
+    """
+    click.echo(f"{file}: saved {backups.create(Target(source), file).describe()}")
+
+
+@backup.command(short_help="Check that a backup is intact")
+@_file
+def verify(file: Path) -> None:
+    """Read the whole FILE and compare its checksum. Exit code 6: it is damaged, or no backup."""
+    click.echo(f"{file}: intact, {trio.run(backups.verify, file).describe()}")
+
+
+@backup.command(short_help="Make a new group from a backup, when all metaservers are lost")
+@_file
+@destination
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="For a new DIR of a closed cluster: the address of this machine for the others.",
+)
+@yes_option
+def restore(
+    file: Path, folder: Path | None, config_path: str | None, address: str, yes: bool
+) -> None:
+    """Make a new group of one metaserver from the backup FILE.
+
+    DIR is the directory of the cluster on a machine whose metaserver data is gone, or a new
+    directory. All changes since the backup are lost. It is refused while a metaserver of the
+    cluster runs. If it is interrupted, run it again.
+    """
+    if folder is not None and config_path is None:
+        if address:
+            check_own_address(address)
+        found = trio.run(backups.verify, file)
+        lines = restoration.restore_directory(found, folder, address, yes=yes)
+    else:
+        if address:
+            raise click.UsageError("--address goes with DIR: a configuration file has `listen`")
+        config = configuration(folder, config_path)
+        found = trio.run(backups.verify, file)
+        lines = restoration.restore_configured(found, config, str(config_path), yes=yes)
+    click.echo("\n".join(lines))
+
+
+@backup.command(short_help="Resume garbage collection after a restore or a recovery")
+@_source
+@yes_option
+def accept(source: str, yes: bool) -> None:
+    """Accept the restored or recovered metadata: chunks that belong to no file are deleted.
+
+    Until then they are kept, so that a newer backup can still be restored with all its files.
+    """
+    target = Target(source)
+    status = run_with_client(
+        target.way, lambda client: LeaderClient(target.observer(client)).ask(GetStatus())
+    )
+    hold = next((alert for alert in status.alerts if alert.name == RECOVERY_HOLD), None)
+    if hold is None:
+        click.echo(f"{target.name}: garbage collection is not held, nothing to do")
+        return
+    lines = [
+        f"{target.name}: {hold.cause}.",
+        "- These chunks are deleted permanently. They have the content of files that are newer than"
+        " the metadata, which only a newer backup could bring back.",
+    ]
+    if down := sum(one.role == CHUNKSERVER and one.state != "up" for one in status.servers):
+        lines.append(
+            f"- {count(down, 'chunkserver is', 'chunkservers are')} down, and not counted."
+        )
+    confirm(lines, yes=yes)
+    run_with_client(
+        target.way, lambda client: LeaderClient(target.observer(client)).ask(AcceptRecovery())
+    )
+    click.echo(f"{target.name}: garbage collection has resumed")

@@ -1,0 +1,92 @@
+"""``tidefs cluster recover``, ``rejoin`` and ``readmit``: after the loss of most metaservers."""
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from ...fs.messages.access import Access
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.process.config import load
+from ...metaserver.config import MetaserverConfig
+from ..admin.joining import split_token
+from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.sources import parse_addresses
+from ..admin.target import Target
+from ..local_cluster.cluster_file import new_server_id
+from ..recovery import recovering, rejoining
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+
+
+def destination(command: F) -> F:
+    """The argument DIR, and the option --config in its place."""
+    folder = click.argument(
+        "folder", metavar="[DIR]", required=False, type=click.Path(path_type=Path)
+    )
+    config = click.option(
+        "--config",
+        "config_path",
+        metavar="FILE",
+        help="In place of DIR: the configuration file of a metaserver, which must be stopped.",
+    )
+    return folder(config(command))
+
+
+def configuration(folder: Path | None, config_path: str | None) -> MetaserverConfig:
+    """The configuration of a command that has no DIR."""
+    if folder is not None or config_path is None:
+        raise click.UsageError("give either the directory of a cluster, or --config FILE")
+    config = load(config_path, MetaserverConfig)
+    config.check(config_path)
+    return config
+
+
+@click.command(short_help="Make a new group from one survivor, when the majority is lost")
+@destination
+@yes_option
+def recover(folder: Path | None, config_path: str | None, yes: bool) -> None:
+    """Make a new group of one from the surviving metaserver in DIR.
+
+    Use it only if most metaservers have lost their disks. Changes that the survivor has not
+    received are lost, and the other members can never return. It is refused while a majority is
+    alive. If it is interrupted, run it again.
+    """
+    if folder is not None and config_path is None:
+        lines = recovering.recover_directory(folder, yes=yes)
+    else:
+        config = configuration(folder, config_path)
+        lines = recovering.recover_configured(config, str(config_path), yes=yes)
+    click.echo("\n".join(lines))
+
+
+@click.command(short_help="Attach this machine's chunkservers to a recovered group")
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("source", metavar="[TOKEN@]HOST:PORT")
+def rejoin(folder: Path, source: str) -> None:
+    """Attach the chunkservers in DIR to the group that a recovery has made on another machine.
+
+    The former metaservers in DIR are stopped, and their directories are kept under other names.
+    """
+    token, addresses = split_token(source.strip())
+    click.echo("\n".join(rejoining.rejoin(folder, parse_addresses(addresses), token)))
+
+
+@click.command(short_help="Admit a machine again that a restored backup does not know")
+@click.argument("source", metavar="SOURCE")
+@click.argument("name", metavar="NAME")
+@click.argument("server", metavar="ID")
+def readmit(source: str, name: str, server: str) -> None:
+    """Invite the machine NAME with its existing chunkserver, whose ID `tidefs cluster rejoin`
+    prints there."""
+    if not re.fullmatch("[0-7][0-9a-f]{15}", server):
+        raise click.UsageError(f"{server!r} is not the id of a server: 16 hexadecimal digits")
+    target = Target(source)
+    reached_at(target)
+    access = Access(new_server_id(), name, servers=[(CHUNKSERVER, int(server, 16))])
+    invitation = ask(target, lambda session: let_in(session, target, access))
+    click.echo(f"on {name}, once:  tidefs cluster rejoin DIR {invitation}")

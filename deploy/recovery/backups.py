@@ -1,0 +1,183 @@
+"""Writes the backup of a running cluster into a file, and verifies such a file."""
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.recovery import ReadBackup, RecordBackup
+from ...fs.ports.clock import RealClock
+from ...fs.ports.disk_real import Device, RealDisk, RealFile
+from ...fs.ports.randomness import RealRandomness
+from ...fs.process.quantities import format_size
+from ...metaserver.state import keys
+from ...metaserver.state.kv_memory import MemoryKeyValue
+from ...metaserver.state.tables.catalog import Tables
+from ...metaserver.storage.backup_file import MAGIC, BackupHeader, BackupReader, BackupWriter
+from ..admin.group_view import RETRYABLE, GroupObserver
+from ..admin.leader_client import LeaderClient
+from ..admin.rpc_client import RpcClient, run_with_client
+from ..admin.target import Target
+from ..console import count, say
+from ..exits import Exit, Failure, failure_of
+from ..fsck.progress import Progress
+from ..local_cluster.folder import os_failures
+
+ATTEMPTS = 5
+RETRY_S = 1
+PIECE_TIMEOUT_MS = 20_000
+SAY_EVERY_S = 5
+_SUMMARY_KEYS = frozenset({keys.TOTALS, keys.GROUP, keys.AUTHORITY})
+
+
+class Backup(NamedTuple):
+    """A verified backup. ``tables`` has only the totals, the group and the authority."""
+
+    path: Path
+    header: BackupHeader
+    tables: Tables
+    size_bytes: int
+
+    def describe(self) -> str:
+        """In one line."""
+        totals = self.tables.totals
+        return (
+            f"cluster {self.header.cluster} at {time_of_day(self.header.created_ns)}:"
+            f" {count(totals.inodes, 'inode')}, {count(totals.chunks, 'chunk')},"
+            f" {format_size(self.size_bytes)}"
+        )
+
+
+def time_of_day(wall_ns: int) -> str:
+    """For output."""
+    return f"{datetime.fromtimestamp(wall_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+# --- reading -------------------------------------------------------------------------------------
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[BackupReader]:
+    """A reader of the file, which may be read-only."""
+    with os_failures(path):
+        if not stat.S_ISREG(path.stat().st_mode):
+            raise Failure(Exit.FOREIGN, f"{path} is not a regular file, so it is not a backup")
+        file = RealFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC), str(path), Device())
+    try:
+        yield BackupReader(file, str(path))
+    finally:
+        file.close()
+
+
+async def verify(path: Path) -> Backup:
+    """Read the whole file. CORRUPT: it is damaged, or no backup."""
+    summary = MemoryKeyValue()
+    with reading(path) as reader:
+        header, size_bytes = await reader.header(), reader.size_bytes
+        progress = Progress("verifying the backup", format_size, say)
+        async for pairs in reader.pieces():
+            for key, value in pairs:
+                if key in _SUMMARY_KEYS:
+                    summary.put(key, value)
+            progress.at(reader.offset, size_bytes)
+    tables = Tables(summary)
+    if tables.totals.cluster != header.cluster:
+        raise TideError(Code.CORRUPT, f"{path} has no file system: use another backup")
+    return Backup(path, header, tables, size_bytes)
+
+
+# --- writing -------------------------------------------------------------------------------------
+
+
+def create(target: Target, path: Path) -> Backup:
+    """Replace the file atomically by a verified backup."""
+    _check_replaceable(path)
+    with os_failures(path):
+        descriptor, name = tempfile.mkstemp(".partial", ".tidefs-backup.", path.parent)
+    partial, file = Path(name), RealFile(descriptor, name, Device())
+
+    async def work(client: RpcClient) -> Backup:
+        observer = target.observer(client)
+        await _write_patiently(observer, file)
+        backup = await verify(partial)
+        disk = RealDisk(str(path.parent))
+        disk.rename(partial.name, path.name)
+        await disk.sync_folder("")
+        await _record(observer)
+        return backup._replace(path=path)
+
+    try:
+        return run_with_client(target.way, work)
+    except TideError as error:
+        if error.code is Code.WRONG_ROLE:
+            raise Failure(
+                Exit.LACKING,
+                "a backup contains the key of the cluster's authority: run this command on a"
+                " machine that has a metaserver, with the directory of the cluster as SOURCE",
+            ) from None
+        raise
+    finally:
+        file.close()
+        partial.unlink(missing_ok=True)
+
+
+def _check_replaceable(path: Path) -> None:
+    """A mistyped name must not destroy another file."""
+    with os_failures(path):
+        if not path.parent.is_dir():
+            raise Failure(Exit.USAGE, f"{path.parent} is not a directory: create it first")
+        if not os.path.lexists(path):
+            return
+        if stat.S_ISREG(path.lstat().st_mode):
+            with path.open("rb") as file:
+                if file.read(len(MAGIC)) in (MAGIC, b""):
+                    return
+    raise Failure(Exit.USAGE, f"{path} exists and is not a backup: give the name of a new file")
+
+
+async def _write_patiently(observer: GroupObserver, file: RealFile) -> None:
+    for attempts_left in reversed(range(ATTEMPTS)):
+        leader = (await observer.wait_leader()).leader
+        assert leader is not None
+        assert leader.status is not None
+        members = leader.status.configuration.places
+        header = BackupHeader(leader.status.cluster, RealClock().wall_ns(), members)
+        try:
+            return await _write(observer.client, leader.addresses, header, file)
+        except TideError as error:
+            if not attempts_left or error.code not in {*RETRYABLE, Code.STALE_SEQUENCE}:
+                raise
+            say(f"starting again: {failure_of(error).message}")
+        await trio.sleep(RETRY_S)
+    return None
+
+
+async def _write(
+    client: RpcClient, addresses: list[str], header: BackupHeader, file: RealFile
+) -> None:
+    file.truncate(0)
+    writer, run = BackupWriter(file, header), RealRandomness().below(1 << 63)
+    number, records, said_s = 0, 0, trio.current_time()
+    while pairs := (
+        await client.ask(addresses, ReadBackup(run, number), timeout_ms=PIECE_TIMEOUT_MS)
+    ).pairs:
+        writer.add(pairs)
+        number, records = number + 1, records + len(pairs)
+        if trio.current_time() - said_s >= SAY_EVERY_S:
+            said_s = trio.current_time()
+            say(f"saving the metadata: {count(records, 'record')}, {format_size(writer.length)}")
+    await writer.finish()
+
+
+async def _record(observer: GroupObserver) -> None:
+    try:
+        await LeaderClient(observer).ask(RecordBackup())
+    except TideError as error:
+        say(f"the backup is complete, but the cluster has not recorded its time: {error}")

@@ -1,0 +1,113 @@
+"""Which metaservers of a cluster still answer, and how new their logs are."""
+
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from ...fs.access.authority_files import AUTHORITY
+from ...fs.access.keyring import IDENTITY
+from ...fs.discovery.members import LEADER, UNIX
+from ...fs.errors import Code, TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.access import OWNER
+from ...fs.messages.hello import CLIENT
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.raft import Configuration, GetMember
+from ...fs.messages.recovery import GetLogEnd, LogEnd
+from ...fs.ports.network import Speaker
+from ...fs.tls.certificates import Authority, issue, new_key, public_half
+from ..admin.group_view import NOT_IN_GROUP
+from ..admin.rpc_client import RpcClient, Way, run_with_client
+from ..exits import Exit, Failure
+from ..local_cluster.access import keep_identity, write_secrets
+
+
+class Survivor(NamedTuple):
+    """A metaserver that has its data. ``log_end`` has term 0 if its release does not tell it."""
+
+    server: int
+    host: str
+    term: int
+    log_end: LogEnd
+    configuration: Configuration
+    leads: bool = False
+
+    @property
+    def name(self) -> str:
+        return f"metaserver {server_name(ServerId(self.server))} on {self.host}"
+
+    def is_newer_than(self, other: "Survivor") -> bool:
+        """By the rule of Raft, section 5.4.1."""
+        own, its = self.log_end, other.log_end
+        if own.term and its.term and own.term != its.term:
+            return own.term > its.term
+        return own.index > its.index
+
+
+def addresses_of(places: Iterable[ServerPlace]) -> list[str]:
+    """Those that can be used on this machine."""
+    host = os.uname().nodename
+    return [
+        address
+        for place in places
+        for address in place.addresses
+        if place.host == host or not address.startswith(UNIX)
+    ]
+
+
+@contextmanager
+def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Way]:
+    """A way to the cluster with a temporary identity from its authority, if it has one."""
+    with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
+        folder = Path(name)
+        if authority is not None:
+            key, speaker = new_key(), Speaker(cluster, CLIENT, OWNER)
+            keep_identity(folder, issue(Authority(*authority), speaker, public_half(key)), key)
+            write_secrets(folder / IDENTITY, [(AUTHORITY, authority[0])])
+        yield Way(cluster, folder / IDENTITY)
+
+
+def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
+    """The members at these addresses, and those that they know. Failure: a server refuses to
+    answer, so it is not known whether the cluster is alive."""
+    found: dict[int, Survivor] = {}
+    refusals: list[str] = []
+
+    async def ask(client: RpcClient, address: str) -> None:
+        try:
+            status = await client.ask([address], GetMember())
+        except TideError as error:
+            if error.code is Code.ACCESS_DENIED:
+                refusals.append(f"{address} ({error.detail})")
+            return
+        try:
+            end = await client.ask([address], GetLogEnd())
+        except TideError:  # an earlier release
+            end = LogEnd(0, status.last_index)
+        if status.role not in NOT_IN_GROUP:
+            known = status.server, status.host, status.term, end, status.configuration
+            found[status.server] = Survivor(*known, status.role == LEADER)
+
+    async def ask_all(client: RpcClient) -> None:
+        asked: set[str] = set()
+        wanted = set(addresses)
+        while wanted := wanted - asked:
+            async with trio.open_nursery() as nursery:
+                for address in wanted:
+                    nursery.start_soon(ask, client, address)
+            asked |= wanted
+            wanted = {*addresses_of(p for one in found.values() for p in one.configuration.places)}
+
+    run_with_client(way, ask_all)
+    if refusals:
+        raise Failure(
+            Exit.BUSY,
+            f"a server refuses to answer at {refusals[0]}, so the cluster may be alive: stop that"
+            " server first. Nothing was changed",
+        )
+    return sorted(found.values(), key=lambda one: one.server)

@@ -1,0 +1,120 @@
+"""The data directory of a metaserver that does not run: inspect it, or found a group in it."""
+
+import os
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+import trio
+
+from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.recovery import LogEnd
+from ...fs.ports.clock import RealClock
+from ...fs.ports.disk_real import RealDisk
+from ...fs.process.process import locked
+from ...fs.rpc.handshake import Identity
+from ...metaserver.state.machine import State
+from ...metaserver.state.new_history import Founding
+from ...metaserver.storage import founding
+from ...metaserver.storage.data_folder import open_folder
+from ...metaserver.storage.fence_mark import check_not_fenced
+from ...metaserver.storage.recovery import Recovered, recover
+from ...metaserver.storage.store import Store
+from ...metaserver.storage.store_lmdb import LmdbStores
+from ..console import say
+from .backups import SAY_EVERY_S, Backup, reading
+from .census import Survivor
+
+
+class Inspected(NamedTuple):
+    """A stopped member, and the authority in its state."""
+
+    survivor: Survivor
+    authority: tuple[bytes, bytes] | None
+
+
+class DataDirectory:
+    """That of the server ``own``. Each method locks it: BUSY while the server runs."""
+
+    def __init__(self, path: str, cluster: str, own: ServerPlace) -> None:
+        self._path = path
+        self._own = own
+        self._disk = RealDisk(path)
+        self._identity = Identity(cluster, METASERVER, own.server)
+
+    async def inspect(self) -> Inspected:
+        """TideError: it is unformatted, damaged or fenced."""
+        founders = await open_folder(self._disk, self._identity, self._path, self._own)
+        async with self._opened() as found:
+            oplog, state = found.oplog, found.state
+            later = [one for at, one in oplog.configurations if at > state.totals.applied_index]
+            configuration = later[-1] if later else state.tables.servers.group() or founders
+            end = LogEnd(oplog.last_term, oplog.last_index)
+            survivor = Survivor(self._own.server, self._own.host, end.term, end, configuration)
+            return Inspected(survivor, state.authority())
+
+    async def recover(self, former: Sequence[ServerPlace], known_term: int) -> int:
+        """Found a group from its own state and log; returns the term."""
+        async with self._opened() as found:
+            try:
+                async with self._scratch() as scratch:
+                    say(f"reading the metadata in {self._path} ...")
+                    state = await founding.load_survivor(scratch, found)
+                    return await self._found(scratch, state, former, known_term)
+            finally:
+                self._disk.remove(founding.SCRATCH)
+
+    def check_vacant(self) -> None:
+        """FOREIGN_FOLDER: a backup cannot be restored into it."""
+        if os.path.lexists(self._path):
+            founding.check_vacant(self._disk, self._path)
+
+    async def restore(self, backup: Backup, former: Sequence[ServerPlace], known_term: int) -> int:
+        """Found a group from a backup; returns the term."""
+        with locked(self._path, METASERVER), reading(backup.path) as reader:
+            self.check_vacant()
+            await founding.clear_restoration(self._disk)
+            async with self._scratch() as scratch:
+                say(f"loading the backup into {self._path} ...")
+                await reader.header()
+                state = await founding.load(scratch, reader.pieces())
+                term = await self._found(scratch, state, former, known_term)
+            await founding.finish_restoration(self._disk, self._identity, self._own)
+            return term
+
+    @asynccontextmanager
+    async def _opened(self) -> AsyncIterator[Recovered]:
+        cluster = self._identity.cluster
+        with locked(self._path, METASERVER):
+            await check_not_fenced(self._disk)
+            found = await recover(self._disk, LmdbStores(self._disk, self._path, cluster), cluster)
+            try:
+                yield found
+            finally:
+                found.store.close()
+                found.oplog.close()
+
+    @asynccontextmanager
+    async def _scratch(self) -> AsyncIterator[Store]:
+        await founding.clear_scratch(self._disk)
+        path = os.path.join(self._path, founding.SCRATCH)
+        store = await LmdbStores(RealDisk(path), path, self._identity.cluster).open_empty()
+        try:
+            yield store
+        finally:
+            store.close()
+
+    async def _found(
+        self, scratch: Store, state: State, former: Sequence[ServerPlace], known_term: int
+    ) -> int:
+        said_s = trio.current_time()
+
+        def progress() -> None:
+            nonlocal said_s
+            if trio.current_time() - said_s >= SAY_EVERY_S:
+                said_s = trio.current_time()
+                say(f"invalidating the cached copies of {state.totals.inodes:,} inodes ...")
+
+        plan = Founding(self._own, former, known_term, RealClock().wall_ns())
+        return await founding.found_group(self._disk, scratch, state, plan, progress)

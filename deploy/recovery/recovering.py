@@ -1,0 +1,171 @@
+"""`tidefs cluster recover`: a new group from one surviving metaserver."""
+
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ...fs.access.keyring import IDENTITY
+from ...fs.errors import Code, TideError
+from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...metaserver.config import MetaserverConfig
+from ...metaserver.state.new_history import FIRST_TERM
+from ..admin.rpc_client import Way
+from ..console import say
+from ..exits import Exit, Failure
+from ..local_cluster.access import identify_owner
+from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster_file import Member
+from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
+from . import directory
+from .census import Survivor, addresses_of, as_owner, find_running
+from .data_directory import DataDirectory
+from .question import confirm
+
+
+def recover_directory(folder: Path, *, yes: bool) -> list[str]:
+    """Recover from the newest metaserver in the directory of a cluster, and start it."""
+    folder = open_cluster(folder).folder
+    with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
+        cluster = open_cluster(folder)
+        members = {member.server: member for member in cluster.file.of(METASERVER)}
+        survivors = _survivors(cluster)
+        chosen = _newest(cluster, [one for one in survivors if one.server in members])
+        member = members[chosen.server]
+        if _was_interrupted(cluster, member, chosen):
+            done = [f"{member.name} is the only member of a recovered group already"]
+        else:
+            _check_needed(chosen, survivors)
+            confirm(_consequences(chosen), yes=yes)
+            cluster.stop(say, kill=True, only=[one.name for one in members.values()])
+            former = [*map(cluster.place, members.values()), *_places(survivors)]
+            known_term = max(directory.chunkserver_term(cluster), *(one.term for one in survivors))
+            term = trio.run(directory.directory_of(cluster, member).recover, former, known_term)
+            done = [f"{member.name} is the only member of a new group, in term {term}"]
+        cluster.stop(say, kill=True, only=[one.name for one in members.values() if one != member])
+        done += directory.change_metaservers(
+            cluster, directory.with_sole_metaserver(cluster, member)
+        )
+        directory.start(cluster)
+    return [*done, *directory.next_steps(str(folder), cluster.addresses(member))]
+
+
+def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> list[str]:
+    """Recover from a stopped metaserver that has a configuration file."""
+    data = DataDirectory(config.data, config.cluster, config.own_place)
+    chosen, authority = trio.run(data.inspect)
+    if _is_recovered(chosen):
+        done = f"{chosen.name} is the only member of a recovered group already"
+    else:
+        places = [*config.places, *chosen.configuration.places]
+        with as_owner(config.cluster, authority) as way:
+            survivors = [chosen, *find_running(way, addresses_of(places))]
+        _check_needed(chosen, survivors)
+        confirm(_consequences(chosen), yes=yes)
+        known_term = max(one.term for one in survivors)
+        term = trio.run(data.recover, [*places, *_places(survivors)], known_term)
+        done = f"{chosen.name} is the only member of a new group, in term {term}"
+    return [done, *configured_steps(config, path)]
+
+
+def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
+    """What the administrator does with a new group that has configuration files."""
+    address = config.own_place.addresses[-1]
+    return [
+        "next:",
+        f"  start the metaserver:       tidefs metaserver --config {path}",
+        f"  tell the chunkservers:      `metaservers` in their files must have {address}",
+        f"  find damaged files:         tidefs fsck {address} --read",
+        f"  resume garbage collection:  tidefs backup accept {address}",
+    ]
+
+
+def _survivors(cluster: Cluster) -> list[Survivor]:
+    """The members that answer, and the stopped ones in the directory."""
+    running, stopped = cluster.running(), []
+    for member in cluster.file.of(METASERVER):
+        if member.name not in running and directory.has_data(cluster, member):
+            try:
+                stopped.append(trio.run(directory.directory_of(cluster, member).inspect).survivor)
+            except TideError as error:
+                if error.code not in (Code.CORRUPT, Code.FOREIGN_FOLDER):
+                    raise
+                say(f"{member.name} counts as lost: {error.detail}")
+    addresses = [*cluster.metaserver_addresses(), *addresses_of(_places(stopped))]
+    with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
+        if cluster.file.secured:
+            identify_owner(cluster.folder, cluster.file.cluster, Path(name))
+        answering = find_running(Way(cluster.file.cluster, Path(name) / IDENTITY), addresses)
+    return [*answering, *(one for one in stopped if one.configuration.voters)]
+
+
+def _places(survivors: Sequence[Survivor]) -> list[ServerPlace]:
+    return [place for one in survivors for place in one.configuration.places]
+
+
+def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
+    if not local:
+        raise Failure(
+            Exit.FOREIGN,
+            f"no metaserver in {cluster.folder} has usable data: run this command on the machine of"
+            " a surviving metaserver, or use `tidefs backup restore`",
+        )
+    newest = local[0]
+    for one in local:
+        if one.is_newer_than(newest):
+            newest = one
+    return newest
+
+
+def _is_recovered(survivor: Survivor) -> bool:
+    return survivor.configuration.voters == [survivor.server] and survivor.term >= FIRST_TERM
+
+
+def _was_interrupted(cluster: Cluster, member: Member, survivor: Survivor) -> bool:
+    """Whether the group was founded, and only the steps after that remain."""
+    others = {one.server for one in cluster.file.of(METASERVER) if one != member}
+    return (
+        _is_recovered(survivor)
+        and others <= set(survivor.configuration.removed)
+        and bool(others or member.name not in cluster.running())
+    )
+
+
+def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
+    """Failure unless the group cannot work any more, and ``chosen`` has its newest log."""
+    for one in survivors:
+        if one.leads:
+            raise Failure(
+                Exit.BUSY, f"{one.name} leads, so the cluster works and needs no recovery"
+            )
+    ids, now = {one.server for one in survivors}, chosen.configuration
+    voter_sets = [voters for voters in (now.voters, now.voters_before) if voters]
+    if all(2 * len(ids.intersection(voters)) > len(voters) for voters in voter_sets):
+        raise Failure(
+            Exit.BUSY,
+            f"{len(ids.intersection(now.voters))} of {len(now.voters)} metaservers have their data,"
+            " which is a majority, so no recovery is needed: start them, and use `tidefs cluster"
+            " replace` for the lost ones",
+        )
+    for one in survivors:
+        if one.is_newer_than(chosen):
+            raise Failure(
+                Exit.WRONG,
+                f"{one.name} has a newer log (up to record {one.log_end.index:,}, this one up to"
+                f" {chosen.log_end.index:,}): run this command on that machine",
+            )
+
+
+def _consequences(chosen: Survivor) -> list[str]:
+    others = len(chosen.configuration.voters) - (chosen.server in chosen.configuration.voters)
+    return [
+        f"{chosen.name} becomes a new group of one, with its whole log, up to record"
+        f" {chosen.log_end.index:,}.",
+        "- Changes that reached only the other metaservers are lost, even if they were synced. If"
+        " this one was down or behind, that is everything since then.",
+        f"- The other {others} metaservers are fenced, and can never return. If their disks are"
+        " intact, start them instead.",
+        "- All sessions end: mounts lose their locks, and may lose writes that were not synced.",
+    ]

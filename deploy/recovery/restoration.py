@@ -1,0 +1,177 @@
+"""`tidefs backup restore`: a new group from a backup, after the loss of all metaservers."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.messages.hello import METASERVER
+from ...fs.ports.clock import RealClock
+from ...metaserver.config import MetaserverConfig
+from ..console import say
+from ..exits import Exit, Failure
+from ..local_cluster import access, data_folders
+from ..local_cluster.cluster import Cluster, free_ports, make_folder, open_cluster, resolved
+from ..local_cluster.cluster_file import FORMAT_VERSION, ClusterFile, Member, new_server_id, write
+from ..local_cluster.folder import MEMBERS_LOCK_FILE, find_cluster, locked
+from . import directory
+from .backups import Backup, time_of_day
+from .census import addresses_of, as_owner, find_running
+from .data_directory import DataDirectory
+from .question import confirm
+from .recovering import configured_steps
+
+FIRST_NAME = "meta-1"
+
+
+def restore_directory(backup: Backup, folder: Path, address: str, *, yes: bool) -> list[str]:
+    """Restore into the directory of a cluster or into a new one, and start its servers."""
+    folder = resolved(folder)
+    exists = find_cluster(folder)
+    cluster = open_cluster(folder) if exists else _new_cluster(backup, folder, address)
+    _check_directory(backup, cluster, address)
+    _check_all_lost(backup, cluster.metaserver_addresses())
+    confirm(_consequences(backup), yes=yes)
+    with locked(make_folder(folder), say):
+        if not find_cluster(folder):
+            write(folder, cluster.file)  # from now on it is a directory that has lost its data
+    with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
+        cluster = open_cluster(folder)
+        _check_directory(backup, cluster, address)
+        member = _new_member(cluster)
+        data_folders.remove_unused(folder, [])
+        data = DataDirectory(
+            str(data_folders.make_new(folder, member.server)),
+            cluster.file.cluster,
+            cluster.place(member),
+        )
+        former = [*backup.header.members, *map(cluster.place, cluster.file.of(METASERVER))]
+        term = trio.run(data.restore, backup, former, directory.chunkserver_term(cluster))
+        if (authority := backup.tables.accesses.authority()) is not None:
+            secrets = [(AUTHORITY_KEY, authority[1]), (AUTHORITY, authority[0])]
+            access.write_secrets(folder / access.ACCESS, secrets)
+        cluster.stop(say, kill=True)  # chunkservers read the addresses of metaservers at a start
+        kept = directory.change_metaservers(
+            cluster, directory.with_sole_metaserver(cluster, member)
+        )
+        directory.start(cluster)
+    done = f"{member.name} has the restored metadata, as a new group of one in term {term}"
+    return [done, *kept, *directory.next_steps(str(folder), cluster.addresses(member))]
+
+
+def restore_configured(
+    backup: Backup, config: MetaserverConfig, path: str, *, yes: bool
+) -> list[str]:
+    """Restore into the empty data directory that a configuration file names."""
+    _check_cluster(backup, config.cluster, path)
+    if backup.tables.accesses.authority() is not None and not config.identity:
+        raise Failure(
+            Exit.CONFIG,
+            f"the backup is of a closed cluster, and {path} has no `identity`: `tidefs access"
+            " issue` makes one",
+        )
+    data = DataDirectory(config.data, config.cluster, config.own_place)
+    data.check_vacant()
+    _check_all_lost(backup, addresses_of(config.places))
+    confirm(_consequences(backup), yes=yes)
+    term = trio.run(data.restore, backup, [*config.places, *backup.header.members], 0)
+    done = f"{config.data} has the restored metadata, as a new group of one in term {term}"
+    return [done, *configured_steps(config, path)]
+
+
+def _new_cluster(backup: Backup, folder: Path, address: str) -> Cluster:
+    """A cluster without chunkservers, not written yet. If a metaserver had this address, it gets
+    the same port, so that chunkservers and mounts find it."""
+    is_closed = backup.tables.accesses.authority() is not None
+    if is_closed and not address:
+        raise Failure(Exit.USAGE, "give --address HOST: the address of this machine for the others")
+    if address and not is_closed:
+        raise Failure(
+            Exit.USAGE,
+            "the backup is of a cluster that is open to everybody, which listens on 127.0.0.1 only:"
+            " omit --address, or restore with --config",
+        )
+    before = [one.rpartition(":") for place in backup.header.members for one in place.addresses]
+    ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
+    member = Member(METASERVER, FIRST_NAME, new_server_id(), ports[0])
+    file = ClusterFile(
+        FORMAT_VERSION, backup.header.cluster, 1, [member], secured=is_closed, address=address
+    )
+    return Cluster(folder, directory.with_sole_metaserver(Cluster(folder, file), member))
+
+
+def _new_member(cluster: Cluster) -> Member:
+    """It has the name and the port of a lost metaserver, if there is one."""
+    for lost in cluster.file.of(METASERVER):
+        return replace(lost, server=new_server_id())
+    return Member(METASERVER, FIRST_NAME, new_server_id(), free_ports(1)[0])
+
+
+def _check_cluster(backup: Backup, cluster: str, where: object) -> None:
+    if backup.header.cluster != cluster:
+        raise Failure(
+            Exit.FOREIGN,
+            f"{backup.path} is a backup of cluster {backup.header.cluster}, and {where} belongs to"
+            f" cluster {cluster}: use a backup of that cluster",
+        )
+
+
+def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
+    folder, file = cluster.folder, cluster.file
+    _check_cluster(backup, file.cluster, folder)
+    if address and address != file.address:
+        raise Failure(
+            Exit.USAGE, f"--address {address}: the servers in {folder} have another one; omit it"
+        )
+    for member in file.of(METASERVER):
+        if directory.has_data(cluster, member):
+            raise Failure(
+                Exit.BUSY,
+                f"{member.name} in {folder} still has its data, which may be newer than the backup:"
+                " use `tidefs up` or `tidefs cluster recover`. If the data is unusable, stop the"
+                f" server and move {directory.data_of(cluster, member)} away",
+            )
+    own, saved = access.authority(folder), backup.tables.accesses.authority()
+    is_same = saved is not None and (not own or saved[0].decode() in own)
+    if is_same != file.secured:
+        raise Failure(
+            Exit.FOREIGN,
+            f"the servers in {folder} do not have the certificate authority that {backup.path} has:"
+            " use a backup that was made after the cluster was closed, or its authority replaced",
+        )
+
+
+def _check_all_lost(backup: Backup, addresses: Iterable[str]) -> None:
+    with as_owner(backup.header.cluster, backup.tables.accesses.authority()) as way:
+        running = find_running(way, [*addresses, *addresses_of(backup.header.members)])
+    for one in running:
+        if one.leads:
+            raise Failure(
+                Exit.BUSY, f"the cluster is alive: {one.name} leads. Nothing was restored"
+            )
+    for one in running:
+        raise Failure(
+            Exit.BUSY,
+            f"{one.name} runs, and its metadata may be newer than the backup: use `tidefs cluster"
+            " recover` on that machine, or stop it first. Nothing was restored",
+        )
+
+
+def _consequences(backup: Backup) -> list[str]:
+    created_ns = backup.header.created_ns
+    lines = [
+        f"The metadata returns to the backup of {backup.describe()}.",
+        f"- All changes since {time_of_day(created_ns)} are lost: newer files disappear, and files"
+        " that were deleted or replaced since then return, possibly without their content.",
+        "- Files that were modified in place get their old size, and keep their new bytes.",
+        "- Access that was removed since then is valid again, and newer access is unknown.",
+        "- All former metaservers are fenced, and can never return. All sessions end.",
+    ]
+    if RealClock().wall_ns() < created_ns:
+        lines.append(
+            "- The clock of this machine is behind the backup. Set it first: it orders this"
+            " restoration after earlier ones."
+        )
+    return lines

@@ -1,0 +1,63 @@
+"""Chunks that the history which a recovery has lost wrote to.
+
+Their replicas have a newer version than the state, and count as good. A replica that missed those
+writes counts as good too, and has other bytes. So the newest version is logged, which makes the
+other replicas stale.
+"""
+
+from contextlib import suppress
+
+import trio
+
+from ...fs.errors import TideError
+from ...fs.ids import version_of
+from ..replication.driver import Driver
+from ..state.entries import GrantChunk
+from ..state.machine import State
+from ..state.records import ChunkRecord
+from ..state.tables.chunks import NO_CUT
+from .handle_sets import HandleSet
+from .locations import Chunkservers
+
+LOGGED_AT_ONCE = 100
+
+
+class NewerReplicas:
+    """Those that one leader has found."""
+
+    def __init__(self, state: State, driver: Driver, servers: Chunkservers) -> None:
+        self._state = state
+        self._driver = driver
+        self._servers = servers
+        self._found = HandleSet()
+
+    def examine(self, handle: int, chunk: ChunkRecord) -> None:
+        """Note the chunk if it is one of them."""
+        if self._lost_version(handle, chunk):
+            self._found.add(handle)
+
+    async def adopt(self) -> bool:
+        """Log the versions of the noted chunks; whether any was logged."""
+        adopted = HandleSet()
+        while some := self._found.take(LOGGED_AT_ONCE):
+            async with trio.open_nursery() as nursery:
+                for handle in some:
+                    nursery.start_soon(self._adopt, handle, adopted)
+        self._servers.changed.update(adopted)
+        return bool(adopted)
+
+    async def _adopt(self, handle: int, adopted: HandleSet) -> None:
+        chunk = self._state.chunk(handle)
+        if chunk is not None and (version := self._lost_version(handle, chunk)):
+            with suppress(TideError):  # it is gone, or was granted meanwhile
+                await self._driver.perform(GrantChunk(handle, version, NO_CUT))
+                adopted.add(handle)
+
+    def _lost_version(self, handle: int, chunk: ChunkRecord) -> int:
+        """The newest version of an intact replica, if the lost history has granted it; else 0."""
+        recovery = self._state.tables.recoveries.last
+        if recovery is None or chunk.in_doubt:  # the next grant compares the replicas
+            return 0
+        intact = self._servers.whole(handle, chunk.version + 1)
+        newest = max((holder.replicas[handle].version for holder in intact), default=0)
+        return newest if newest < version_of(recovery.term, 0) else 0

@@ -1,0 +1,147 @@
+"""Keeps the members of a group that a recovery has replaced away from the new group, and stops
+them.
+
+The terms of the new group are far above those of the old one, so chunkservers and clients that have
+met the new group ignore the old one. An old member must never learn such a term through Raft: its
+group would then elect a leader above the fence. So its messages get no reply.
+"""
+
+import logging
+from contextlib import suppress
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
+from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.recovery import FenceMember, Founded
+from ...fs.rpc.peer import Incoming, Peer
+from ..raft.contract import Envelope
+from ..state.new_history import FIRST_TERM
+from ..state.tables.recovery import RecoveryRecord
+from .driver import Driver
+from .peers.transport import Transport
+
+SEARCH_DURING_HOLD_S = 2
+SEARCH_LATER_S = 60
+
+log = logging.getLogger(__name__)
+
+
+class Fencing:
+    """Both sides of the fence, for one member."""
+
+    def __init__(self, driver: Driver, transport: Transport, server: int) -> None:
+        self._driver = driver
+        self._transport = transport
+        self._server = server
+        self._stale: set[int] = set()
+        """Members of an earlier group that the recovery did not know."""
+        self._cause = ""
+        self._fenced = trio.Event()
+        transport.on_fenced = self._fence_self
+
+    @property
+    def _recovery(self) -> RecoveryRecord | None:
+        return self._driver.state.tables.recoveries.last
+
+    async def wait_fenced(self) -> str:
+        """Return when this member belongs to a replaced group; the cause in words."""
+        await self._fenced.wait()
+        return self._cause
+
+    def _fence_self(self, cause: str) -> None:
+        self._cause = self._cause or cause
+        self._fenced.set()
+
+    # --- in the new group --------------------------------------------------------------------
+
+    def check_greeting(self, peer: Peer) -> None:
+        """FENCED if the peer is a member of an earlier group."""
+        recovery, server = self._recovery, peer.remote.server
+        if recovery is None or peer.remote.role != METASERVER:
+            return
+        if server in self._stale or any(place.server == server for place in recovery.fenced):
+            self._note(server, is_stopped=True)
+            raise TideError(Code.FENCED, _cause(self._server, recovery.term))
+
+    def admits(self, envelope: Envelope) -> bool:
+        """Whether a message of Raft may be delivered."""
+        recovery = self._recovery
+        if recovery is None or envelope.message.term >= recovery.term:
+            return True
+        sender = envelope.sender
+        if sender in (place.server for place in self._driver.core.configuration.places):
+            return True  # a new member that has not learned the term yet
+        self._stale.add(sender)
+        return False
+
+    async def run(self, host: str) -> None:
+        """Tell each former member that runs. ``host``: this machine. For ever."""
+        while True:
+            recovery = self._recovery
+            if recovery is not None:
+                async with trio.open_nursery() as nursery:
+                    for place in recovery.fenced:
+                        nursery.start_soon(self._tell, place, recovery.term, host)
+            is_held = recovery is not None and recovery.is_held
+            await trio.sleep(SEARCH_DURING_HOLD_S if is_held else SEARCH_LATER_S)
+
+    async def _tell(self, place: ServerPlace, term: int, host: str) -> None:
+        """Whichever metaserver has the address is told: it may be an earlier restoration."""
+        members = self._driver.core.configuration.places
+        taken = {(one.host, address) for one in members for address in one.addresses}
+        for address in place.addresses:
+            is_reachable = place.host == host or not address.startswith("unix:")
+            if is_reachable and (place.host, address) not in taken:
+                with suppress(TideError):
+                    return await self._tell_at(address, term)
+        if self._driver.former_members.get(place.server) is False:
+            self._note(place.server, is_stopped=True)
+        return None
+
+    async def _tell_at(self, address: str, term: int) -> None:
+        peer = await self._transport.connect_to(address)
+        server = peer.remote.server
+        try:
+            founded = await peer.call(FenceMember(term), timeout_ms=MEMBER_ANSWER_TIMEOUT_MS)
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            self._note(server, is_stopped=False)
+        else:
+            if founded.is_fenced:
+                self._note(server, is_stopped=True)
+            elif founded.term > term:
+                self._fence_self(_cause(server, founded.term))
+        finally:
+            peer.close("the fence was announced")
+
+    def _note(self, server: int, *, is_stopped: bool) -> None:
+        if server not in self._driver.former_members:
+            name = server_name(ServerId(server))
+            log.warning("metaserver %s of a replaced group runs, and is fenced", name)
+        self._driver.former_members[server] = is_stopped
+
+    # --- in the old group --------------------------------------------------------------------
+
+    def answer(self, incoming: Incoming) -> None:
+        """Answer a ``FenceMember``."""
+        request, remote = incoming.request, incoming.peer.remote
+        assert isinstance(request, FenceMember)
+        if remote.role != METASERVER:
+            raise TideError(Code.WRONG_ROLE, "only a metaserver can fence another one")
+        recovery, term = self._recovery, self._driver.term
+        # A member that waits to join has term 0, and then a term of the group that adds it.
+        own = recovery.term if recovery is not None else term
+        is_fenced = request.term >= FIRST_TERM and 0 < own < request.term
+        incoming.reply(Founded(recovery.term if recovery is not None else 0, is_fenced))
+        if is_fenced:
+            self._fence_self(_cause(remote.server, request.term))
+
+
+def _cause(server: int, term: int) -> str:
+    name = server_name(ServerId(server))
+    return f"a recovery has replaced its group in term {term}, as metaserver {name} reports"

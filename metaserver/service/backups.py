@@ -1,0 +1,121 @@
+"""The requests of `tidefs backup` and `tidefs cluster recover` to one member."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import KIB
+from ...fs.messages.base import Done
+from ...fs.messages.recovery import BackupPiece, LogEnd, ReadBackup, RecordBackup
+from ...fs.rpc.peer import Incoming, Peer
+from ..replication.driver import Driver, perform_with_retry
+from ..state.entries import EndHold, NoteBackup
+from ..state.keys import TOTALS
+from ..state.tables.catalog import applied_index_in
+
+PIECE_PAIRS = 1_000
+PIECE_BYTES = 256 * KIB
+"""A piece ends behind so many records or bytes, which is about a millisecond of work."""
+ABANDONED_S = 30
+
+
+class _Backup:
+    """One reader of the state. While it lasts, the store cannot reuse freed pages."""
+
+    def __init__(self, run: int, peer: Peer, driver: Driver) -> None:
+        self.run = run
+        self.peer = peer
+        self.next_piece = 0
+        self.asked_s = trio.current_time()
+        self._stack = ExitStack()
+        self._pairs: Iterator[tuple[bytes, bytes]] = self._stack.enter_context(
+            driver.store.all_pairs()
+        )
+
+    def read(self) -> BackupPiece:
+        self.next_piece += 1
+        self.asked_s = trio.current_time()
+        pairs, size = [], 0
+        for pair in self._pairs:
+            pairs.append(pair)
+            size += len(pair[0]) + len(pair[1])
+            if len(pairs) == PIECE_PAIRS or size >= PIECE_BYTES:
+                break
+        return BackupPiece(pairs)
+
+    def close(self) -> None:
+        self._stack.close()
+
+
+class Backups:
+    """Serves one backup at a time."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._backup: _Backup | None = None
+        self._begun = trio.Event()
+
+    async def run(self) -> None:
+        """End backups that their commands have abandoned. For ever."""
+        try:
+            while True:
+                await self._begun.wait()
+                self._begun = trio.Event()
+                while (backup := self._backup) is not None:
+                    if backup.peer.closed or trio.current_time() - backup.asked_s > ABANDONED_S:
+                        self._end()
+                    await trio.sleep(1)
+        finally:
+            self._end()
+
+    async def read(self, incoming: Incoming) -> None:
+        """Answer a ``ReadBackup``."""
+        request = incoming.request
+        assert isinstance(request, ReadBackup)
+        if request.piece == 0:
+            await self._driver.confirm()
+            self._begin(request.run, incoming.peer)
+        backup = self._backup
+        if backup is None or (backup.peer, backup.run, backup.next_piece) != (
+            incoming.peer,
+            request.run,
+            request.piece,
+        ):
+            raise TideError(Code.STALE_SEQUENCE, "the metaserver has abandoned this backup")
+        piece = backup.read()
+        if not piece.pairs:
+            self._end()
+        incoming.reply(piece)
+
+    def _begin(self, run: int, peer: Peer) -> None:
+        other = self._backup
+        if other is not None and other.peer is not peer and not other.peer.closed:
+            raise TideError(Code.BUSY, "another backup is in progress: try again when it is done")
+        self._end()
+        self._driver.commit()
+        with self._driver.store.pairs([TOTALS]) as pairs:
+            committed_index = applied_index_in(next(pairs)[1])
+        if committed_index < self._driver.state.totals.applied_index:
+            raise TideError(
+                Code.BUSY, "the metaserver cannot write its state at the moment: see its log"
+            )
+        self._backup = _Backup(run, peer, self._driver)
+        self._begun.set()
+
+    def _end(self) -> None:
+        backup, self._backup = self._backup, None
+        if backup is not None:
+            backup.close()
+
+    async def change(self, incoming: Incoming) -> None:
+        """Answer a ``RecordBackup`` or an ``AcceptRecovery``, as the leader."""
+        entry = NoteBackup() if isinstance(incoming.request, RecordBackup) else EndHold()
+        self._driver.state.precheck(entry)  # members of earlier releases do not know it
+        await perform_with_retry(self._driver, entry)
+        incoming.reply(Done())
+
+    def tell_log_end(self, incoming: Incoming) -> None:
+        """Answer a ``GetLogEnd``."""
+        incoming.reply(LogEnd(self._driver.oplog.last_term, self._driver.oplog.last_index))

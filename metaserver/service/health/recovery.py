@@ -1,0 +1,53 @@
+"""The health checks of backups and of recoveries."""
+
+from collections.abc import Iterator
+
+from ....fs.ids import ServerId, server_name
+from ....fs.messages.health import NOTICE, WARNING, Alert
+from ....fs.messages.recovery import RECOVERY_HOLD
+from ..leader import Leader
+
+BACKUP_MAX_AGE_MS = 7 * 86_400_000
+"""For a cluster that has had a backup, unless ``backup_max_age`` is configured."""
+_CREATE = "run `tidefs backup create SOURCE FILE`, and keep the file on another machine"
+
+
+def backup_old(leader: Leader) -> Iterator[Alert]:
+    """The last backup is older than ``backup_max_age``."""
+    last_ns, configured = (
+        leader.state.tables.recoveries.last_backup_ns(),
+        leader.config.backup_max_age,
+    )
+    max_age_ms = BACKUP_MAX_AGE_MS if configured is None else configured
+    age_ms = (leader.ports.clock.wall_ns() - last_ns) // 10**6
+    if not last_ns and configured:
+        yield Alert("BACKUP_OLD", WARNING, "the metadata has never been backed up", _CREATE)
+    elif last_ns and 0 < max_age_ms < age_ms:
+        cause = f"the last backup of the metadata is {age_ms / 3_600_000:,.1f} hours old"
+        yield Alert("BACKUP_OLD", WARNING, cause, _CREATE)
+
+
+def recovery_hold(leader: Leader) -> Iterator[Alert]:
+    """The administrator has not accepted a recovery yet."""
+    recovery = leader.state.tables.recoveries.last
+    if recovery is not None and recovery.is_held:
+        yield Alert(
+            RECOVERY_HOLD,
+            WARNING,
+            "garbage collection is held since the metadata was recovered, and has found"
+            f" {leader.maintenance.held_chunks:,} chunks so far that belong to no file",
+            "check the files with `tidefs fsck SOURCE --read`, then run `tidefs backup accept"
+            " SOURCE`",
+        )
+
+
+def former_members(leader: Leader) -> Iterator[Alert]:
+    """A member of a replaced group has come back."""
+    for server, is_stopped in sorted(leader.driver.former_members.items()):
+        name = f"metaserver {server_name(ServerId(server))} of a replaced group"
+        if is_stopped:
+            remedy = "run `tidefs cluster rejoin DIR HOST:PORT` on its machine, unless that is done"
+            yield Alert("FORMER_MEMBER", NOTICE, f"{name} came back, and was fenced", remedy)
+        else:
+            cause = f"{name} runs, with a release that cannot be told to stop"
+            yield Alert("FORMER_MEMBER", WARNING, cause, "stop its process permanently")

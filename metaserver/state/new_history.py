@@ -1,0 +1,161 @@
+"""Turns a state that may lack the end of its history into the first state of a new group. Pure.
+
+The lost part of the history has issued numbers, which chunkservers and clients still know. So all
+counters jump. The targets follow from the time of day, because nothing else orders two restorations
+of one backup. Each counter gains more in a second than a cluster can use.
+"""
+
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from ...fs.codec import pack, unpack
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Request
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.raft import Configuration
+from ...fs.snapshot_inodes import TRASH
+from . import keys
+from .entries import DoubtChunks, EndSession, Entry, RaiseVersion
+from .machine import State
+from .tables.inode import Inode
+from .tables.recovery import RecoveryRecord
+from .tables.trash_records import Deleted, TrashDirectory
+from .versions import NEWEST
+
+ORIGIN_S = 1_767_225_600
+"""2026-01-01 00:00 UTC."""
+FIRST_TERM = 1 << 24
+"""The term of a recovery at ORIGIN_S. No group reaches it by elections."""
+LAST_TERM = (1 << 31) - (1 << 24)
+"""Leaves terms for elections; reached in 2092."""
+INDEX_BITS = 16
+"""Keeps indexes and data versions below 2^48, where the versions of offline clients begin."""
+HANDLE_BITS = 24
+TERM_GAP = 1 << 16
+NUMBER_GAP = 1 << 32
+INODES_PER_S = 1 << 14
+INODE_CYCLE = 1 << 36
+"""Snapshots have only 42 bits for an inode number, so inode numbers cannot follow the clock for
+ever: their jump depends on the age of the state, modulo 48 days."""
+FENCED_MAX = 32
+RECORDS_AT_ONCE = 5_000
+
+_KEPT_KEY_AT = len(keys.numbered(keys.KEPT, 0))
+_VERSIONS = {
+    prefix: [kind.__struct_fields__.index(name) for name in names]
+    for prefix, kind, names in (
+        (keys.INODE, Inode, ("change", "data_version")),
+        (keys.TRASH_INODE, Deleted, ("data_version",)),
+        (keys.TRASH_DIRECTORY, TrashDirectory, ("source_change", "version")),
+    )
+}
+"""By table, the positions of the fields by which clients validate their caches, and of copies of
+these fields."""
+
+
+class Founding(NamedTuple):
+    """The only member of the new group, the members of the old one, the highest term that is known
+    to have been in use, and the time of day."""
+
+    own: ServerPlace
+    former: Sequence[ServerPlace]
+    known_term: int
+    now_ns: int
+
+
+def clock_term(now_ns: int) -> int:
+    """The term of a recovery at this time of day. INVALID: the clock is far ahead."""
+    term = FIRST_TERM + max(0, now_ns // 10**9 - ORIGIN_S)
+    if term > LAST_TERM:
+        raise TideError(Code.INVALID, "the clock of this machine is decades ahead: set it first")
+    return term
+
+
+def begin_new_history(state: State, founding: Founding, progress: Callable[[], None]) -> None:
+    """Rewrite the state; afterwards no log continues it. ``progress`` is called whenever the store
+    may be committed."""
+    tables, totals = state.tables, state.totals
+    _apply(state, RaiseVersion(NEWEST))
+    _end_sessions(state, progress)
+    by_clock = clock_term(founding.now_ns)
+    term = _above(by_clock, max(founding.known_term, totals.applied_term), TERM_GAP)
+    index = _above(by_clock << INDEX_BITS, totals.applied_index, NUMBER_GAP)
+    _raise_versions(state, index - totals.applied_index, progress)
+    age_s = max(0, founding.now_ns - (totals.wall_ns or totals.time_ns)) // 10**9
+    inode_jump = NUMBER_GAP + age_s * INODES_PER_S % INODE_CYCLE
+    totals.applied_term, totals.applied_index = term, index
+    totals.next_handle = _above(by_clock << HANDLE_BITS, totals.next_handle, NUMBER_GAP)
+    totals.next_inode += inode_jump
+    totals.trash_directory += inode_jump
+    totals.snapshot = (totals.snapshot + TRASH // 2) % TRASH  # half of the cycle of these numbers
+    _replace_group(state, founding, term)
+    tables.put_totals()
+
+
+def _above(by_clock: int, known: int, gap: int) -> int:
+    """The gap is used if an earlier recovery had a clock that was ahead of this one."""
+    return by_clock if by_clock > known else known + gap
+
+
+def _apply(state: State, request: Request[Any]) -> None:
+    totals = state.totals
+    position = totals.applied_index + 1, totals.applied_term, totals.time_ns
+    fields = unpack(pack(request))
+    reply = state.apply(Entry(*position, 0, 0, 0, request.METHOD, fields, b"")).reply
+    if isinstance(reply, TideError):
+        raise reply
+
+
+def _end_sessions(state: State, progress: Callable[[], None]) -> None:
+    """Leases, locks, cached replies and modification logs may all be out of date. A client whose
+    session has expired relies on none of them."""
+    for record in list(state.sessions()):
+        for inode in sorted(set(state.overwritten_in(record.session))):
+            _apply(state, DoubtChunks(list(state.handles_of(inode))))
+        _apply(state, EndSession(record.session, expired=True))
+        progress()
+    for log in list(state.tables.modlogs.all()):
+        state.tables.modlogs.drop(log.number)
+
+
+def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> None:
+    """No cached copy of any inode stays valid. The inodes that snapshots have preserved jump by the
+    same amount, so that they still compare equal to unchanged live ones."""
+    kv = state.tables.kv
+    for prefix in (*_VERSIONS, keys.KEPT):
+        after = b""
+        while some := list(islice(kv.scan(prefix, after), RECORDS_AT_ONCE)):
+            for key, value in some:
+                if prefix != keys.KEPT:
+                    kv.put(key, _raised(value, _VERSIONS[prefix], jump))
+                elif value and key[_KEPT_KEY_AT:].startswith(keys.INODE):
+                    kv.put(key, value[:1] + _raised(value[1:], _VERSIONS[keys.INODE], jump))
+            after = some[-1][0]
+            progress()
+
+
+def _raised(packed: bytes, positions: Sequence[int], jump: int) -> bytes:
+    fields = unpack(packed)
+    for position in positions:
+        fields[position] += jump
+    return pack(fields)
+
+
+def _replace_group(state: State, founding: Founding, term: int) -> None:
+    tables, own = state.tables, founding.own
+    group, before = tables.servers.group(), tables.recoveries.last
+    former = [
+        *founding.former,
+        *(group.places if group else ()),
+        *(before.fenced if before else ()),
+    ]
+    places: dict[int, ServerPlace] = {}
+    for place in former:
+        if place.server != own.server:
+            places.setdefault(place.server, place)
+    removed = sorted({*places, *(group.removed if group else ())} - {own.server})
+    tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
+    fenced = list(places.values())[:FENCED_MAX]
+    first_handle = state.totals.next_handle
+    tables.recoveries.put(RecoveryRecord(term, founding.now_ns, first_handle, True, fenced))

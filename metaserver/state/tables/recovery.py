@@ -1,0 +1,53 @@
+"""The last recovery of the cluster, and the time of its last backup."""
+
+from functools import cached_property
+
+from ....fs.codec import decode, pack, unpack
+from ....fs.messages.base import Message
+from ....fs.messages.places import ServerPlace
+from .. import keys
+from ..kv import KeyValue
+
+
+class RecoveryRecord(Message):
+    """A recovery has founded the group in ``term``, at the time of day ``wall_ns``.
+
+    Chunks with handles below ``first_handle`` are older. While ``is_held``, their replicas are kept
+    even if no file has them. ``fenced``: the members of earlier groups.
+    """
+
+    term: int
+    wall_ns: int
+    first_handle: int
+    is_held: bool
+    fenced: list[ServerPlace]
+
+
+class Recoveries:
+    """Both records."""
+
+    def __init__(self, kv: KeyValue) -> None:
+        self._kv = kv
+
+    @cached_property
+    def last(self) -> RecoveryRecord | None:
+        """None: the cluster was never recovered."""
+        packed = self._kv.get(keys.RECOVERY)
+        return None if packed is None else decode(RecoveryRecord, packed)
+
+    def put(self, record: RecoveryRecord) -> None:
+        self._kv.put(keys.RECOVERY, pack(record))
+        self.last = record
+
+    def holds(self, handle: int) -> bool:
+        """Whether the replicas of this chunk are kept even if no file has it."""
+        last = self.last
+        return last is not None and last.is_held and handle < last.first_handle
+
+    def last_backup_ns(self) -> int:
+        """The time of day of the last backup; 0: there was none."""
+        packed = self._kv.get(keys.LAST_BACKUP)
+        return 0 if packed is None else int(unpack(packed))
+
+    def put_last_backup(self, wall_ns: int) -> None:
+        self._kv.put(keys.LAST_BACKUP, pack(wall_ns))

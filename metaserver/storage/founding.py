@@ -1,0 +1,127 @@
+"""Makes a data directory the only member of a new group, from its own log or from a backup.
+
+The new state is built in a scratch store, and becomes a *received* checkpoint by one rename. Before
+that rename the directory is unchanged; after it, any start installs the checkpoint
+(``recovery.py``), and only then takes the new term. So the old group never learns that term.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.places import ServerPlace
+from ...fs.ports.disk import Disk
+from ...fs.process.identity import IDENTITY, not_vacant, strange_names
+from ...fs.rpc.handshake import Identity
+from ..state.machine import State
+from ..state.new_history import Founding, begin_new_history
+from . import checkpoint, hard_state
+from .checkpoint import Checkpoints
+from .data_folder import write_identity
+from .hard_state import HardStateFile
+from .increment import in_blocks
+from .log_entries import entry_of
+from .recovery import Recovered
+from .store import Store
+
+SCRATCH = "founding"
+"""The directory of the scratch store, in the data directory."""
+_MADE = "checkpoint"
+_COMMIT_PAIRS = 20_000
+
+
+async def clear_scratch(disk: Disk) -> None:
+    """Make an empty scratch directory. It stays in place meanwhile, because it marks an interrupted
+    restoration."""
+    disk.make_folder(SCRATCH)
+    await disk.sync_folder("")
+    for name in disk.names(SCRATCH):
+        await disk.remove_large(f"{SCRATCH}/{name}")
+
+
+async def load(scratch: Store, pieces: AsyncIterator[list[tuple[bytes, bytes]]]) -> State:
+    """Fill an empty store with the records of a state."""
+    uncommitted = 0
+    async for pairs in pieces:
+        for key, value in pairs:
+            scratch.kv.put(key, value)
+        uncommitted += len(pairs)
+        if uncommitted >= _COMMIT_PAIRS:
+            scratch.commit()
+            uncommitted = 0
+    scratch.commit()
+    return State(scratch.kv)
+
+
+async def load_survivor(scratch: Store, survivor: Recovered) -> State:
+    """Fill an empty store with the state after the whole log of a member. The uncommitted tail may
+    have been committed by the lost majority, so it is applied, too."""
+
+    async def pieces() -> AsyncIterator[list[tuple[bytes, bytes]]]:
+        for block in in_blocks(survivor.store.kv.scan(b"")):
+            yield block
+
+    state, oplog = await load(scratch, pieces()), survivor.oplog
+    while state.totals.applied_index < oplog.last_index:
+        for record in await oplog.read(state.totals.applied_index + 1, oplog.last_index):
+            state.apply(entry_of(record, state.totals.time_ns))
+        scratch.commit()
+    if not state.totals.cluster:
+        raise TideError(
+            Code.FOREIGN_FOLDER,
+            "this metaserver has never received the metadata: recover from another one, or use"
+            " `tidefs backup restore`",
+        )
+    return state
+
+
+async def found_group(
+    disk: Disk, scratch: Store, state: State, founding: Founding, progress: Callable[[], None]
+) -> int:
+    """Make the ``state`` in the scratch store the first one of a new group; returns its term."""
+
+    def commit() -> None:
+        scratch.commit()
+        progress()
+
+    begin_new_history(state, founding, commit)
+    scratch.commit()
+    totals, made = state.totals, f"{SCRATCH}/{_MADE}"
+    disk.make_folder(made)
+    await disk.sync_folder(SCRATCH)
+    await scratch.copy_to(f"{_MADE}/{checkpoint.STATE}")
+    await Checkpoints(disk, totals.cluster).adopt_copy(
+        made, totals.applied_index, totals.applied_term
+    )
+    return totals.applied_term
+
+
+def check_vacant(disk: Disk, folder: str) -> None:
+    """FOREIGN_FOLDER unless the directory is empty, or has only an interrupted restoration."""
+    if disk.exists(IDENTITY):
+        raise TideError(
+            Code.FOREIGN_FOLDER,
+            f"{folder} has the data of a metaserver, which may be newer than the backup: use"
+            " `tidefs cluster recover`, or move that directory away first",
+        )
+    own = (SCRATCH, checkpoint.FOLDER, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
+    if strange := strange_names(disk, own):
+        raise not_vacant(folder, strange)
+
+
+async def clear_restoration(disk: Disk) -> None:
+    """Remove what an interrupted restoration has left in a directory that ``check_vacant``
+    accepts."""
+    await clear_scratch(disk)
+    for name in (checkpoint.FOLDER, *hard_state.NAMES):
+        if disk.exists(name):
+            await disk.remove_large(name)
+
+
+async def finish_restoration(disk: Disk, identity: Identity, own: ServerPlace) -> None:
+    """Write the identity last. With an identity and without the state, the server would begin an
+    empty file system, and collect all chunks as garbage."""
+    (await HardStateFile.open(disk)).close()
+    await write_identity(disk, identity, [own])
+    await disk.remove_large(SCRATCH)

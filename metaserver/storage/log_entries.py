@@ -1,0 +1,24 @@
+"""The records of the log as entries of the state machine."""
+
+from ...fs.codec import decode, unpack
+from ..raft.contract import Kind, Record
+from ..state.entries import Entry, Noop, SetMembers
+
+
+def entry_of(record: Record, time_ns: int) -> Entry:
+    """The same on every member. Records that consensus made for itself have no time, and get
+    ``time_ns``, which is that of the state."""
+    if record.kind is Kind.ENTRY:
+        return decode(Entry, record.body)
+    members = record.kind is Kind.MEMBERS
+    return Entry(
+        index=record.index,
+        term=record.term,
+        time_ns=time_ns,
+        session=0,
+        slot=0,
+        sequence=0,
+        method=SetMembers.METHOD if members else Noop.METHOD,
+        fields=[unpack(record.body)] if members else [],
+        payload=b"",
+    )

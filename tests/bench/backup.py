@@ -1,0 +1,112 @@
+"""A backup beside a workload: its time, size and memory, and the time of its restoration.
+
+    python tests/bench/backup.py [FILES]
+
+The cluster is itself restored from a backup of a synthetic state. The workload creates and syncs
+small files on a mount.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+import trio
+from growth_state import CLUSTER, Synthetic, apart, own_bytes
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.fs.ports.disk_real import RealDisk
+from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.storage.backup_file import BackupHeader, BackupWriter
+from tidefs.metaserver.storage.increment import in_blocks
+from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+
+TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
+MIB = 1 << 20
+ALONE_S = 10
+
+
+def synthesize(folder, count):
+    kv = LmdbKeyValue(str(folder / "state"))
+    Synthetic(State(kv), kv.commit).add_files([b"file-%d.txt" % one for one in range(count)])
+    file = RealDisk(str(folder)).open("seed", create=True)
+    writer = BackupWriter(file, BackupHeader(CLUSTER, 0, []))
+    for block in in_blocks(kv.scan(b"")):
+        writer.add(block)
+    trio.run(writer.finish)
+    return kv.used_bytes()
+
+
+def measure(*words, server=None):
+    """Seconds and CPU seconds of a command, and its and a server's peak of anonymous memory."""
+    began_s, before, peaks = time.monotonic(), os.times(), [0, 0]
+    process = subprocess.Popen([*TIDEFS, *map(str, words)], stdout=subprocess.DEVNULL)
+    while process.poll() is None:
+        try:
+            peaks = [*map(max, peaks, (own_bytes(process.pid), own_bytes(server or "self")))]
+        except (OSError, StopIteration):
+            continue  # it has just ended
+        time.sleep(0.05)
+    if process.returncode:
+        raise SystemExit(f"tidefs {words} failed")
+    cpu_s = sum(os.times()[2:4]) - sum(before[2:4])
+    return time.monotonic() - began_s, cpu_s, peaks[0] / MIB, peaks[1] / MIB
+
+
+def work(folder, stop, times_s):
+    folder.mkdir()
+    while not stop.is_set():
+        began_s = time.monotonic()
+        with (folder / str(len(times_s))).open("wb", buffering=0) as file:
+            file.write(b"x" * 100)
+            os.fsync(file.fileno())
+        times_s.append(time.monotonic() - began_s)
+
+
+def pace(times_s):
+    return f"{len(times_s) / sum(times_s):.0f} files/s, the slowest {max(times_s) * 1000:.0f} ms"
+
+
+def beside_workload(folder, point):
+    stop, times_s = threading.Event(), []
+    server = open_cluster(folder / "cluster").running()["meta-1"]
+    worker = threading.Thread(target=work, args=(point / "work", stop, times_s))
+    worker.start()
+    try:
+        time.sleep(ALONE_S)
+        alone, idle_mib = list(times_s), own_bytes(server) / MIB
+        took_s, cpu_s, own_mib, server_mib = measure(
+            "backup", "create", folder / "cluster", folder / "backup", server=server
+        )
+    finally:
+        stop.set()
+        worker.join()
+    return (
+        f"backup: {took_s:.0f} s ({cpu_s:.0f} s of CPU in the command),"
+        f" {(folder / 'backup').stat().st_size / MIB:.0f} MiB, command {own_mib:.0f} MiB,"
+        f" metaserver from {idle_mib:.0f} to {server_mib:.0f} MiB\n"
+        f"workload alone: {pace(alone)}; beside the backup: {pace(times_s[len(alone) :])}\n"
+    )
+
+
+def main(count):
+    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
+        folder = Path(name)
+        cluster, point = folder / "cluster", folder / "mnt"
+        point.mkdir()
+        state_bytes = apart(lambda: synthesize(folder, count))
+        sys.stdout.write(f"{count:,} files, a state of {state_bytes / MIB:.0f} MiB\n")
+        try:
+            took_s, cpu_s, mib, _ = measure("backup", "restore", folder / "seed", cluster, "--yes")
+            sys.stdout.write(f"restore: {took_s:.0f} s ({cpu_s:.0f} s of CPU), {mib:.0f} MiB\n")
+            measure("mount", cluster, point)
+            sys.stdout.write(beside_workload(folder, point))
+        finally:
+            subprocess.run([*TIDEFS, "umount", point], check=False)
+            subprocess.run([*TIDEFS, "down", cluster, "--force"], check=False)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)

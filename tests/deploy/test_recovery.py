@@ -1,0 +1,330 @@
+"""`tidefs cluster recover` and `tidefs backup`, with server processes and real mounts."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import stat
+
+import pytest
+from msgspec.structs import replace
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster import cluster_file
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.tests.conftest import LiveCluster, call
+from tidefs.tests.deploy.machines import fails
+from tidefs.tests.deploy.test_by_hand import servers  # noqa: F401
+from tidefs.tests.released.source import unpack
+from tidefs.tests.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+CHUNKED = 200_000
+
+
+def write(path, content, mode="wb"):
+    with path.open(mode) as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def kill(cluster, *names):
+    found = open_cluster(cluster.folder)
+    for name in names:
+        os.kill(found.running()[name], signal.SIGKILL)
+    wait_until(lambda: not set(names) & set(found.running()))
+
+
+def lose(cluster, *names):
+    kill(cluster, *names)
+    for name in names:
+        shutil.rmtree(cluster.folder / name / "data")
+
+
+def refused(exit_code, words, *arguments):
+    done = call(*arguments, check=False)
+    assert (done.returncode, words in done.stderr) == (exit_code, True), done.stderr
+
+
+def says(words, *arguments):
+    done = call(*arguments, check=False)
+    return words in done.stdout + done.stderr
+
+
+def chunk_files(folder):
+    return {path.name for path in folder.glob("chunk-*/data/chunks/*/*")}
+
+
+def has(path, content):
+    return not fails(path.read_bytes) and path.read_bytes() == content
+
+
+@pytest.mark.mount
+def test_one_survivor_becomes_a_group_and_the_old_majority_is_fenced(make_cluster, stage):
+    cluster = make_cluster(metaservers=3)
+    folder, point, data = cluster.folder, cluster.mount(), os.urandom(CHUNKED)
+    write(point / "synced", data)
+    refused(Exit.BUSY, "leads", "cluster", "recover", folder, "--yes")
+    wait_until(lambda: says("are the same after", "cluster", "status", folder, "--verify"))
+    kill(cluster, "meta-2", "meta-3")
+    wait_until(lambda: says("is a majority", "cluster", "recover", folder))
+    old = stage / "old"
+    old.mkdir()
+    for name in ("meta-2", "meta-3"):
+        (folder / name).rename(old / name)
+    original = open_cluster(folder).file
+    refused(Exit.USAGE, "are lost, even if they were synced", "cluster", "recover", folder)
+    assert "meta-1" in open_cluster(folder).running()
+
+    call("cluster", "recover", folder, "--yes")
+    wait_until(lambda: has(point / "synced", data))
+    wait_until(lambda: not fails(lambda: write(point / "later", data)))
+    refused(Exit.BUSY, "leads", "cluster", "recover", folder, "--yes")
+    cluster_file.write(folder, original)  # as if the command was interrupted
+    assert "already" in call("cluster", "recover", folder).stdout
+
+    majority = replace(original, members=original.members[1:3], elsewhere=["unix:/nowhere"])
+    cluster_file.write(old, majority)
+    call("up", old, check=False)
+    wait_until(lambda: len(list(old.glob("meta-*/data/fenced"))) == 2)
+    wait_until(lambda: not open_cluster(old).running())
+    refused(Exit.FOREIGN, "is fenced and must not run again", "up", old)
+    assert says("came back, and was fenced", "status", folder)
+
+    call("cluster", "add", folder)
+    call("backup", "accept", folder, "--yes")
+    call("fsck", folder, "--read")
+    kill(cluster, "meta-1")
+    write(point / "last", data)
+    assert has(point / "later", data)
+
+
+@pytest.mark.mount
+def test_the_survivor_with_the_newest_log_is_chosen(make_cluster):
+    cluster = make_cluster(metaservers=5)
+    point = cluster.mount()
+    kill(cluster, "meta-1")
+    write(point / "missed", b"by meta-1")
+    wait_until(
+        lambda: all(
+            one["lag"] == 0
+            for one in json.loads(
+                call("cluster", "status", cluster.folder, "--json", check=False).stdout
+            )["members"]
+            if one["pid"]
+        )
+    )
+    lose(cluster, "meta-2", "meta-3", "meta-4")
+    kill(cluster, "meta-5")
+    assert "meta-5 is the only member" in call("cluster", "recover", cluster.folder, "--yes").stdout
+    assert has(cluster.mount("again") / "missed", b"by meta-1")
+
+
+@pytest.mark.mount
+@pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
+def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster, stage, mode):
+    cluster = make_cluster(trash="0s", garbage_grace="1s")
+    folder, file = cluster.folder, stage / "backup"
+    point, other = cluster.mount("mnt", "--mode", mode), cluster.mount("other")
+    data, patch = os.urandom(CHUNKED), os.urandom(1000)
+    for name in ("kept", "deleted", "patched"):
+        write(other / name, data)
+    write(other / "small", b"first")
+    call("backup", "create", folder, file)
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert "intact" in call("backup", "verify", file).stdout
+    refused(Exit.BUSY, "still has its data", "backup", "restore", file, folder, "--yes")
+    refused(Exit.BUSY, "is alive", "backup", "restore", file, stage / "new", "--yes")
+    assert not (stage / "new").exists()
+
+    saved = chunk_files(folder)
+    write(other / "newer", data)
+    newer = chunk_files(folder) - saved
+    call("down", folder, "--force")  # the next write gets a version that the backup does not know
+    cluster.up()
+    write(other / "patched", patch, "r+b")
+    write(other / "small", b"lost!", "r+b")
+    wait_until(lambda: has(point / "small", b"lost!"))
+    lost_inode = (other / "newer").stat().st_ino
+    (other / "deleted").unlink()
+    wait_until(lambda: len(chunk_files(folder)) == 3)
+    lose(cluster, "meta-1")
+
+    call("backup", "restore", file, folder, "--yes")
+    fresh = cluster.mount("fresh")
+    assert sorted(os.listdir(fresh)) == ["deleted", "kept", "patched", "small"]
+    assert has(fresh / "patched", patch + data[len(patch) :])
+    write(fresh / "small", b"again", "r+b")
+    wait_until(lambda: has(point / "small", b"again"))
+    wait_until(lambda: not (point / "newer").exists())
+    write(fresh / "created", data)
+    assert (fresh / "created").stat().st_ino > lost_inode + (1 << 30)
+
+    report = json.loads(call("fsck", folder, "--read", "--json", check=False).stdout)
+    assert [one["thing"].partition(" of ")[2] for one in report["findings"]] == ["/deleted"]
+    (fresh / "kept").unlink()
+    wait_until(lambda: says("found 2 chunks", "status", folder))
+    assert newer <= chunk_files(folder)
+    assert len(chunk_files(folder)) == 4
+    refused(Exit.USAGE, "deleted permanently", "backup", "accept", folder)
+    call("backup", "accept", folder, "--yes")
+    wait_until(lambda: len(chunk_files(folder)) == 2)
+    assert has(fresh / "created", data)
+
+
+@pytest.mark.mount
+def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
+    cluster = make_cluster(chunkservers=2, replicas=2, replicas_min=1)
+    folder, file, point = cluster.folder, stage / "backup", cluster.mount()
+    write(point / "file", b"a" * CHUNKED)
+    call("backup", "create", folder, file)
+    kill(cluster, "chunk-1")
+    write(point / "file", b"b" * CHUNKED, "r+b")
+    cluster.umount(point)
+    lose(cluster, "meta-1")
+    call("backup", "restore", file, folder, "--yes")
+    (replica,) = folder.glob("chunk-1/data/chunks/*/*")
+    wait_until(lambda: not fails(replica.read_bytes) and b"b" * 1000 in replica.read_bytes())
+
+
+@pytest.mark.mount
+def test_a_closed_cluster_is_restored_twice_on_new_machines(stage):
+    first, file, data = stage / "first", stage / "backup", os.urandom(CHUNKED)
+    call("up", first, "--chunkservers", 1, "--address", "127.0.0.1")
+    (point := stage / "mnt").mkdir()
+    call("mount", first, point)
+    write(point / "file", data)
+    call("umount", point)
+    call("backup", "create", first, file)
+    token = re.search(r"join (\S+) DIR", call("invite", first, "late", "--chunkserver").stdout)[1]
+    call("join", token, late := stage / "late")
+    call("down", first, "--force")
+    shutil.rmtree(first / "meta-1")
+
+    one, two = stage / "one", stage / "two"
+    refused(Exit.USAGE, "give --address", "backup", "restore", file, one, "--yes")
+    said = call("backup", "restore", file, one, "--address", "127.0.0.1", "--yes").stdout
+    call("cluster", "rejoin", first, re.search(r"rejoin DIR (\S+)", said)[1])
+    wait_until(lambda: says("all have their copies", "status", one))
+    call("down", one)
+
+    said = call("backup", "restore", file, two, "--address", "127.0.0.2", "--yes").stdout
+    address = re.search(r"rejoin DIR (\S+)", said)[1]
+    call("cluster", "rejoin", first, address)
+    call("up", one, check=False)
+    wait_until((one / "meta-1" / "data" / "fenced").exists)
+    said = call("cluster", "rejoin", late, address, check=False).stderr
+    said = call("cluster", "readmit", two, "late", re.search(r"NAME (\w+)", said)[1]).stdout
+    call("cluster", "rejoin", late, re.search(r"rejoin DIR (\S+)", said)[1])
+    wait_until(lambda: call("chunkserver", "list", two).stdout.count(" up ") == 2)
+    refused(Exit.LACKING, "key of the cluster", "backup", "create", late, stage / "denied")
+    call("mount", two, point)
+    assert has(point / "file", data)
+    call("fsck", two, "--read")
+
+
+@pytest.mark.mount
+def test_a_joined_machine_recovers_and_the_group_grows_again(stage):
+    def join(source, name, *roles):
+        token = re.search(r"join (\S+) DIR", call("invite", source, name, *roles).stdout)[1]
+        return "--address", re.search(
+            r"--address (\S+) ", call("join", token, stage / name).stdout
+        )[1]
+
+    alpha, beta, gamma, point = (stage / name for name in ("alpha", "beta", "gamma", "mnt"))
+    call("up", alpha, "--chunkservers", 1, "--address", "127.0.0.1")
+    point.mkdir()
+    call("mount", alpha, point)
+    write(point / "file", data := os.urandom(CHUNKED))
+    more = [word for name in ("beta", "gamma") for word in join(alpha, name, "--metaserver")]
+    call("cluster", "add", alpha, *more)
+    wait_until(lambda: says("are the same after", "cluster", "status", alpha, "--verify"))
+    lose(LiveCluster(alpha), "meta-1")
+    lose(LiveCluster(gamma), "meta-1")
+    wait_until(lambda: says("--yes", "cluster", "recover", beta))
+    said = call("cluster", "recover", beta, "--yes").stdout
+    wait_until(lambda: has(point / "file", data))  # the mount and the chunkserver find the group
+    call("cluster", "rejoin", alpha, re.search(r"rejoin DIR (\S+)", said)[1])
+    more = [word for name in ("delta", "epsilon") for word in join(beta, name, "--metaserver")]
+    call("cluster", "add", beta, *more)
+    call("backup", "create", stage / "delta", stage / "backup")
+    call("backup", "accept", beta, "--yes")
+    call("fsck", beta, "--read")
+    wait_until(lambda: says(": healthy", "status", beta))
+
+
+@pytest.mark.mount
+def test_a_survivor_of_the_last_release_is_recovered(stage, tmp_path_factory):
+    unpack("0.2", release := tmp_path_factory.mktemp("release"))
+    cluster, data = LiveCluster(stage / "cluster", release), os.urandom(CHUNKED)
+    cluster.up("--metaservers", 3, "--chunkservers", 1)
+    write((point := cluster.mount()) / "file", data)
+    refused(Exit.WRONG, "earlier release", "backup", "create", cluster.folder, stage / "backup")
+    wait_until(lambda: says("are the same after", "cluster", "status", cluster.folder, "--verify"))
+    lose(cluster, "meta-2", "meta-3")
+    wait_until(lambda: says("--yes", "cluster", "recover", cluster.folder))
+    call("cluster", "recover", cluster.folder, "--yes")
+    wait_until(lambda: not fails(lambda: write(point / "later", data)))
+    assert has(point / "file", data)
+    call("fsck", cluster.folder, "--read")
+
+
+def test_bad_input_changes_nothing(make_cluster, stage):
+    cluster, other = make_cluster(backup_max_age="1d"), make_cluster("other")
+    file, precious = stage / "backup", stage / "precious"
+    assert says("never been backed up", "status", cluster.folder)
+    other.healthy()
+    call("backup", "create", cluster.folder, file)
+    cluster.healthy()
+    precious.write_text("not a backup")
+    refused(Exit.USAGE, "is not a backup", "backup", "create", cluster.folder, precious)
+    refused(Exit.FOREIGN, "is not a backup", "backup", "verify", precious)
+    lose(other, "meta-1")
+    refused(Exit.FOREIGN, "belongs to cluster", "backup", "restore", file, other.folder, "--yes")
+    refused(Exit.FOREIGN, "has usable data", "cluster", "recover", other.folder, "--yes")
+    lose(cluster, "meta-1")
+    before = (cluster.folder / "cluster.toml").read_text(), sorted(os.listdir(cluster.folder))
+    refused(Exit.USAGE, "--yes", "backup", "restore", file, cluster.folder)
+    file.write_bytes(file.read_bytes()[:-1])
+    refused(Exit.FOREIGN, "truncated", "backup", "restore", file, cluster.folder, "--yes")
+    assert before == (
+        (cluster.folder / "cluster.toml").read_text(),
+        sorted(os.listdir(cluster.folder)),
+    )
+    assert not list(stage.glob(".tidefs-backup*"))
+
+
+def test_servers_with_configuration_files(servers, tmp_path):  # noqa: F811
+    configs = [one.write(servers) for one in servers]
+    for one, config in zip(servers, configs, strict=True):
+        call("metaserver", "--config", config, "--format")
+        one.start()
+    behind, newest, *lost = servers
+    wait_until(lambda: says(": healthy", "cluster", "status", newest.address))
+    behind.kill()
+    call("volume", "create", newest.address, "missed")
+    call("backup", "create", newest.address, file := tmp_path / "backup")
+    for one in lost:
+        one.kill()
+    refused(Exit.BUSY, "in use", "cluster", "recover", "--config", configs[1], "--yes")
+    wait_until(lambda: says("has a newer log", "cluster", "recover", "--config", configs[0]))
+    newest.kill()
+    call("cluster", "recover", "--config", configs[1], "--yes")
+    assert "already" in call("cluster", "recover", "--config", configs[1]).stdout
+    newest.start()
+    assert "missed" in call("volume", "list", newest.address).stdout
+
+    newest.kill()
+    refused(Exit.FOREIGN, "may be newer", "backup", "restore", file, "--config", configs[1])
+    shutil.rmtree(newest.folder / "data")
+    call("backup", "restore", file, "--config", configs[1], "--yes")
+    newest.start()
+    assert "missed" in call("volume", "list", newest.address).stdout
+    for one in lost:
+        one.start()
+    for one in lost:
+        assert one.process.wait() == Exit.FOREIGN
+        assert "a recovery has replaced its group" in (one.folder / "log").read_text()
+    assert "missed" in call("volume", "list", newest.address).stdout

@@ -1,0 +1,75 @@
+"""A new history reuses no number of the lost one, and leaves the files as they are."""
+
+import pytest
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages import meta
+from tidefs.fs.messages.modlog import BeginLog
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
+from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.new_history import ORIGIN_S, Founding, begin_new_history
+from tidefs.metaserver.state.versions import NEWEST
+
+OWN, OTHER = ServerPlace(1, "a", ["tcp:a:1"]), ServerPlace(2, "b", ["tcp:b:1"])
+NOW_S = ORIGIN_S + 10**7
+
+
+def founded(state, now_s=NOW_S, known_term=0):
+    kv = MemoryKeyValue(dict(state.tables.kv.scan(b"")))
+    begin_new_history(State(kv), Founding(OWN, [OWN, OTHER], known_term, now_s * 10**9), lambda: 0)
+    return State(kv)
+
+
+def numbers(state):
+    totals, root = state.totals, state.tables.inodes.require(1)
+    return (
+        *(totals.applied_term, totals.applied_index, totals.next_handle, totals.next_inode),
+        *(totals.trash_directory, root.change, root.data_version),
+    )
+
+
+def test_versions_jump_and_what_was_equal_stays_equal(cluster):
+    cluster.do(SetTrash(0, 3_600))
+    kept, deleted = cluster.file(b"kept"), cluster.file(b"deleted")
+    snapshot = cluster.do(CreateSnapshot(1, b"before"))
+    cluster.do(meta.Link(kept, 1, b"second"))
+    cluster.do(meta.Unlink(1, b"deleted"))
+    cluster.do(Reap([deleted]))
+    cluster.apply(BeginLog(0), session=cluster.session(), sequence=1)
+    state = founded(cluster.state)
+    tables, tree = state.tables, state.tables.trash.tree
+    assert check(state) == []
+    assert (list(state.sessions()), list(tables.modlogs.all())) == ([], [])
+    assert 1 << 32 < tables.inodes.require(kept).data_version < 1 << 48
+    past = state.at(tables.history.list.numbered(snapshot.number)).tables
+    assert past.inodes.require(kept).data_version == tables.inodes.require(kept).data_version
+    assert tree.is_unchanged(tables.inodes.require(deleted), tree.deleted(deleted))
+    assert (tables.servers.group().voters, tables.servers.group().removed) == ([1], [2])
+    assert tables.recoveries.holds(state.totals.next_handle - 1)
+    assert not tables.recoveries.holds(state.totals.next_handle)
+
+
+def test_a_later_restoration_of_one_backup_is_above_the_earlier_one(cluster):
+    for state in (cluster.state, founded(cluster.state, NOW_S - 5)):
+        first, second = founded(state), founded(state, NOW_S + 1)
+        for before, one, two in zip(*map(numbers, (state, first, second)), strict=True):
+            assert before < one < two
+
+
+def test_a_clock_that_is_behind_lowers_nothing(cluster):
+    first = founded(cluster.state)
+    second = founded(first, now_s=0, known_term=first.totals.applied_term + 10**6)
+    assert all(one < two for one, two in zip(numbers(first), numbers(second), strict=True))
+    assert second.totals.applied_term > first.totals.applied_term + 10**6
+    with pytest.raises(TideError, match="decades ahead"):
+        founded(first, now_s=ORIGIN_S + (1 << 31))
+
+
+def test_an_earlier_cluster_version_refuses_the_entries_and_is_raised(new_cluster):
+    cluster = new_cluster(2)
+    assert cluster.refused(NoteBackup()) is cluster.refused(EndHold()) is Code.NOT_SUPPORTED
+    state = founded(cluster.state)
+    assert (state.totals.version, check(state)) == (NEWEST, [])

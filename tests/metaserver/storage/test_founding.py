@@ -1,0 +1,58 @@
+"""A survivor founds a group with its whole log; power fails at every step."""
+
+import pytest
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.state.new_history import FIRST_TERM, Founding
+from tidefs.metaserver.storage import founding
+from tidefs.metaserver.storage.recovery import recover
+from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
+from tidefs.tests.tiers import full
+
+from ..drivers import SEGMENT_BYTES, FakeClock, start_one
+from ..stepped_disk import SteppedDisk, died
+from .test_install_crashes import FOUNDERS, OLD_LAST, make_member
+
+
+class Scratch(MemoryStore):
+    """A store in the scratch directory."""
+
+    async def copy_to(self, path):
+        await super().copy_to(f"{founding.SCRATCH}/{path}")
+
+
+async def found(disk, own, former=()):
+    """What `tidefs cluster recover` does to a data directory."""
+    survivor = await recover(disk, MemoryStores(disk), "cluster", segment_bytes=SEGMENT_BYTES)
+    await founding.clear_scratch(disk)
+    scratch = Scratch(disk, MemoryKeyValue())
+    state = await founding.load_survivor(scratch, survivor)
+    await founding.found_group(disk, scratch, state, Founding(own, former, 0, 0), lambda: None)
+    survivor.oplog.close()
+
+
+@pytest.mark.parametrize("stride", [7, full(1)])
+async def test_a_crash_leaves_the_old_member_or_the_new_group(stride):
+    outcomes, step, is_done = set(), 0, False
+    while not is_done:
+        disk, step = SteppedDisk(), step + stride
+        await make_member(disk)
+        disk.steps, disk.die_at = 0, step
+        try:
+            await found(disk, ServerPlace(1, "", []))
+            is_done = True
+        except BaseException as error:
+            if not died(error):
+                raise
+        disk.fail(step, crash=True)
+        driver = await start_one(disk, FakeClock(), founders=FOUNDERS)
+        is_new = driver.term >= FIRST_TERM
+        outcomes.add(is_new)
+        if is_new:
+            assert driver.core.configuration.voters == [1]
+            assert driver.state.totals.inodes == OLD_LAST  # also those of the uncommitted tail
+        else:
+            assert not is_done
+            assert (driver.core.configuration, driver.oplog.last_index) == (FOUNDERS, OLD_LAST)
+        driver.close()
+    assert outcomes == {False, True}

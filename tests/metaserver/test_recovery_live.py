@@ -1,0 +1,86 @@
+"""Backups and the fence, with metaservers in this process."""
+
+import pytest
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages import meta
+from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.raft import GetMember, Greet, RequestVote
+from tidefs.fs.messages.recovery import AcceptRecovery, FenceMember, ReadBackup, RecordBackup
+from tidefs.fs.process.config import Duration
+from tidefs.fs.rpc.handshake import Identity
+from tidefs.fs.rpc.peer import connect
+from tidefs.metaserver.service import backups
+from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.new_history import FIRST_TERM
+
+from .live import CLUSTER, Metaserver, eventually
+from .storage.test_founding import found
+
+
+async def code_of(call):
+    with pytest.raises(TideError) as raised:
+        await call
+    return raised.value.code
+
+
+async def alerts(peer):
+    return {alert.name for alert in (await peer.call(meta.GetStatus())).alerts}
+
+
+async def test_a_backup_is_of_one_moment_and_serves_one_reader(tmp_path, nursery, monkeypatch):
+    monkeypatch.setattr(backups, "PIECE_PAIRS", 2)
+    server = await Metaserver(tmp_path, nursery).start()
+    client, reader, other = await server.client(), await server.connect(), await server.connect()
+    await client.create("before")
+    pairs, number = [], 0
+    while piece := (await reader.call(ReadBackup(7, number))).pairs:
+        pairs, number = pairs + piece, number + 1
+        await client.create(f"meanwhile-{number}")
+        assert await code_of(other.call(ReadBackup(8, 0))) is Code.BUSY
+        assert await code_of(other.call(ReadBackup(7, number))) is Code.STALE_SEQUENCE
+    state = State(MemoryKeyValue(dict(pairs)))
+    assert (state.totals.inodes, check(state)) == (2, [])
+    assert (await other.call(ReadBackup(8, 0))).pairs
+
+
+async def test_a_backup_ages(tmp_path, nursery):
+    server = await Metaserver(tmp_path, nursery, backup_max_age=Duration(3_600_000)).start()
+    peer = await server.connect()
+    assert "BACKUP_OLD" in await alerts(peer)
+    await peer.call(RecordBackup())
+    assert "BACKUP_OLD" not in await alerts(peer)
+    await server.stop()
+    stricter = Metaserver(tmp_path, nursery, backup_max_age=Duration(1))
+    stricter.disk = server.disk
+    peer = await (await stricter.start()).connect()
+
+    async def is_old():
+        return "BACKUP_OLD" in await alerts(peer)
+
+    await eventually(is_old)
+
+
+async def test_an_unknown_old_member_never_learns_the_new_term(tmp_path, nursery):
+    server = await Metaserver(tmp_path, nursery).start()
+    await server.stop()
+    await found(server.disk, server.config.own_place)
+    await server.start()
+    heard = []
+    hello = Identity(CLUSTER, "metaserver", 9).hello()
+    old = await connect(server.ports(), server.address, hello, heard.append, nursery)
+
+    assert await old.call(Greet(1)) == Done()
+    old.tell(RequestVote(5, 100, 4, pre=True, transfer=False))
+    assert await code_of(old.call(Greet(1))) is Code.FENCED
+    client = await server.client()
+    await client.create("a round of the log")
+    assert heard == []
+
+    assert not (await old.call(FenceMember(FIRST_TERM))).is_fenced
+    assert await code_of(client.call(FenceMember(2 * FIRST_TERM))) is Code.WRONG_ROLE
+    assert (await client.call(GetMember())).role == "leader"
+    assert {"RECOVERY_HOLD", "FORMER_MEMBER"} <= await alerts(client.peer)
+    await client.call(AcceptRecovery())
+    assert "RECOVERY_HOLD" not in await alerts(client.peer)
