@@ -32,6 +32,7 @@ COMMANDS = {
         ".commands.maintenance",
         "Take servers down for a limited time without re-replication",
     ),
+    "backup": (".commands.backup", "Save the metadata of a cluster to a file, or restore it"),
     "access": (".commands.access", "Let other machines use a cluster, and nobody else"),
     "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
     "join": (".commands.invite", "Have servers of another machine's cluster on this one"),

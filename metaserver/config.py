@@ -80,6 +80,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     trash: Duration = Duration(TRASH_MS)
     """For so long what is deleted is kept, in volumes for which nothing was set. The first leader
     puts it into the state, and later the state has it."""
+    backup_max_age: Duration | None = None
+    """A backup that is older is a problem: see ``service/health/recovery.py``. 0: no limit."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR
     checkpoint_entries: int = CHECKPOINT_ENTRIES
     log_segment: Size = Size(LOG_SEGMENT_BYTES)

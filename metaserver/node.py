@@ -36,6 +36,7 @@ from .service.monitoring.monitor import Monitor
 from .service.router import Router
 from .service.term import Term
 from .storage.data_folder import open_folder
+from .storage.fence_mark import check_not_fenced, mark_fenced
 from .storage.recovery import Recovered, recover
 from .storage.store import Stores
 
@@ -65,6 +66,7 @@ async def run_node(
     """
     identity = Identity(config.cluster, METASERVER, config.server)
     founders = await open_folder(ports.disk, identity, config.data, config.own_place)
+    await check_not_fenced(ports.disk)
     recovered = await recover(ports.disk, stores, config.cluster, segment_bytes=config.log_segment)
     driver = await start_driver(config, ports, recovered, founders)
     receiver = SnapshotReceiver(ports.disk, recovered.checkpoints, driver)
@@ -172,9 +174,12 @@ class _Node:
             self._sender.run,  # also before a term is led: it may take a snapshot to commit
             self._router.keep_announcing_members,
             self._router.state_checks.run,
+            self._router.backups.run,
+            self._end_when_fenced,
             self._keep_leading,
         ):
             self._nursery.start_soon(task)
+        self._nursery.start_soon(self._router.fencing.run, self._config.host)
         if self._guard is not None and self._admission is not None:
             self._nursery.start_soon(self._guard.run)
             self._nursery.start_soon(self._admission.run)
@@ -219,6 +224,10 @@ class _Node:
         # Consensus decides who is a member. The transport must be connected to these first.
         self._transport.learn(self._driver.core.configuration)
         self._transport.send(envelopes)
+
+    async def _end_when_fenced(self) -> None:
+        cause = await self._router.fencing.wait_fenced()
+        raise await mark_fenced(self._ports.disk, self._config.data, cause)
 
     async def _keep_leading(self) -> None:
         while True:

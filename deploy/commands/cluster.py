@@ -17,6 +17,7 @@ from ..admin.target import Target
 from ..console import table
 from ..exits import Exit, Failure
 from .cluster_set import set_
+from .recover import readmit, recover, rejoin
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
@@ -208,6 +209,10 @@ def readdress(
 def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     """Make another metaserver the leader: the given one, or the one with the newest log."""
     _tell(membership_commands.transfer(Target(source), member, timeout_ms))
+
+
+for _subcommand in (recover, rejoin, readmit):
+    cluster.add_command(_subcommand)
 
 
 def _tell(sentences: list[str]) -> None:

@@ -58,6 +58,17 @@ def format_joining(folder: Path, cluster: str, members: Sequence[Member]) -> Non
         trio.run(_format, cluster, places, [])
 
 
+def make_new(folder: Path, server: int) -> Path:
+    """Make the empty data folder of a server that ``cluster.toml`` does not name yet."""
+    new_folder = folder / _new_name(server)
+    with os_failures(folder):
+        new_folder.mkdir(mode=0o700)
+        (new_folder / DATA).mkdir(mode=0o700)
+        _sync(new_folder)
+        _sync(folder)
+    return new_folder / DATA
+
+
 def move_into_place(folder: Path, members: Sequence[Member]) -> None:
     """Rename the new folders of members to the names of the members."""
     with os_failures(folder):

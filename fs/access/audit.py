@@ -10,7 +10,17 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from ..messages import access, check, chunkservers, disks, own_snapshots, raft, snapshots, volumes
+from ..messages import (
+    access,
+    check,
+    chunkservers,
+    disks,
+    own_snapshots,
+    raft,
+    recovery,
+    snapshots,
+    volumes,
+)
 from ..messages.base import Request
 from ..messages.maintenance import StartMaintenance, StopMaintenance
 from ..messages.replica_count import SetReplicaCount
@@ -33,6 +43,7 @@ ACTS = frozenset(
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
+        *(recovery.RecordBackup, recovery.AcceptRecovery),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),
         *(StartMaintenance, StopMaintenance, SetReplicaCount),

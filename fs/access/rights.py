@@ -25,6 +25,7 @@ from ..messages import (
     quotas,
     raft,
     replica_count,
+    recovery,
     snapshot_usage,
     snapshots,
     trash,
@@ -83,7 +84,12 @@ OF_THE_UNLIMITED = frozenset(
 
 OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
 
-OF_OWNERS = frozenset({access.ListAccess, access.AddAccess, access.RemoveAccess})
+OF_OWNERS = frozenset(
+    {
+        *(access.ListAccess, access.AddAccess, access.RemoveAccess),
+        *(recovery.ReadBackup, recovery.RecordBackup, recovery.AcceptRecovery, recovery.GetLogEnd),
+    }
+)
 """What only the owner of the cluster may ask."""
 
 OF_CHUNKSERVERS = frozenset(

@@ -372,7 +372,10 @@ class ChunkManager:
         gone = list(handles)
         for handle in gone:
             self.grants.dropped(handle)
-        self.deletion.delete(gone)
+        holds = self._state.tables.recoveries.holds
+        for handle in filter(holds, gone):  # garbage collection finds them after the hold
+            self.servers.changed.add(handle)
+        self.deletion.delete(handle for handle in gone if not holds(handle))
 
     # --- handles -----------------------------------------------------------------------------
 

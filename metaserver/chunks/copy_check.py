@@ -56,7 +56,7 @@ def _look(
     servers = chunks.servers
     up = [holder.server for holder in servers.holders(handle) if holder.connected]
     if chunk is None:
-        if not up or handle in chunks.reservations:
+        if not up or handle in chunks.reservations or state.tables.recoveries.holds(handle):
             return None
         return CopiesFound(handle, 0, 0, 0, 0, 0, up)
     wanted = state.copies_in(chunk.volume)

@@ -23,6 +23,7 @@ from .copying import Copying
 from .handle_sets import HandleSet
 from .locations import Chunkserver
 from .moving import Moving
+from .newer_replicas import NewerReplicas
 from .rereplication import need_of
 
 LOOK_EVERY_MS = 10_000
@@ -85,6 +86,7 @@ class Maintenance:
             config.garbage_grace * 10**6,
             self._pause_ms * 10**6,
         )
+        self._newer = NewerReplicas(state, driver, chunks.servers)
         self._copies: dict[int, int] = {}
         """The number of copies in each volume (0: the cluster), as of the last look at all."""
         self._looked_at_all_ns = 0
@@ -93,6 +95,11 @@ class Maintenance:
         self._lost_since: tuple[int, bool] | None = None
         """What ``_lost`` was found out from; None: it is not certain."""
         self.summary = ReplicationSummary(0, 0, 0, [])
+
+    @property
+    def held_chunks(self) -> int:
+        """How many chunks without a file are kept until a recovery is accepted."""
+        return len(self._collecting.held)
 
     async def run(self) -> None:
         """For ever."""
@@ -103,6 +110,8 @@ class Maintenance:
             while True:
                 changed = self._chunks.next_change()
                 await self._look()
+                if await self._newer.adopt():
+                    continue
                 self._copying.look_again()
                 self.moving.look_again()
                 found_garbage = await self._collecting.collect()
@@ -151,6 +160,7 @@ class Maintenance:
                 self._collecting.suspect(handle)
             return
         wanted, holders = self._state.copies_in(chunk.volume), servers.holders(handle)
+        self._newer.examine(handle, chunk)
         need = None
         if not servers.has_all_copies(handle, chunk.version, wanted):
             need = need_of(handle, chunk.version, holders, wanted, _nobody)

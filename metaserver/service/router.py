@@ -33,15 +33,24 @@ from ...fs.messages.raft import (
     SnapshotPiece,
     TransferLeadership,
 )
+from ...fs.messages.recovery import (
+    AcceptRecovery,
+    FenceMember,
+    GetLogEnd,
+    ReadBackup,
+    RecordBackup,
+)
 from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Incoming, Peer
 from ..raft.contract import Role
 from ..replication.driver import Driver
+from ..replication.fencing import Fencing
 from ..replication.peers.snapshot_receiver import SnapshotReceiver
 from ..replication.peers.transport import Transport
 from ..replication.reconfiguration_plan import name_of
 from ..state.read_requests import READS
 from .admission import Admission
+from .backups import Backups
 from .member_status import MemberView
 from .monitoring.monitor import Monitor
 from .state_check import StateChecks
@@ -74,6 +83,8 @@ class Router:
         self._meter = monitor.requests
         self._audit = Audit(clock)
         self.state_checks = StateChecks(driver)
+        self.backups = Backups(driver)
+        self.fencing = Fencing(driver, transport, view.server)
         self._term: Term | None = None
         self._peers: dict[Peer, None] = {}  # in the order in which they came
         """Connections of clients and chunkservers: they are closed when a term ends."""
@@ -86,7 +97,12 @@ class Router:
             GetSamples: monitor.answer_samples,
             GetActivity: self._get_activity,
             GetDigest: self._get_digest,
-            Greet: transport.greeted,
+            Greet: self._greet,
+            FenceMember: self.fencing.answer,
+            GetLogEnd: self.backups.tell_log_end,
+            ReadBackup: self.backups.read,
+            RecordBackup: self._change_recovery_records,
+            AcceptRecovery: self._change_recovery_records,
             GetClusterVersion: transport.tell_version,
             OfferSnapshot: receiver.handle,
             SnapshotPiece: receiver.handle,
@@ -227,7 +243,13 @@ class Router:
     # --- what every member answers -----------------------------------------------------------
 
     def _deliver(self, incoming: Incoming) -> None:
-        self._driver.deliver(self._transport.received(incoming))
+        envelope = self._transport.received(incoming)
+        if self.fencing.admits(envelope):
+            self._driver.deliver(envelope)
+
+    def _greet(self, incoming: Incoming) -> None:
+        self.fencing.check_greeting(incoming.peer)
+        self._transport.greeted(incoming)
 
     def _get_member(self, incoming: Incoming) -> None:
         incoming.reply(self._view.status())
@@ -261,6 +283,8 @@ class Router:
     def _get_activity(self, incoming: Incoming) -> Awaitable[None]:
         term = self._leading()
         return term.during(self._monitor.answer_activity(incoming, term))
+    def _change_recovery_records(self, incoming: Incoming) -> Awaitable[None]:
+        return self._leading().during(self.backups.change(incoming))
 
     async def _repair_state(self, incoming: Incoming) -> None:
         assert isinstance(incoming.request, RepairState)

@@ -336,6 +336,16 @@ class ReleaseBudgets(Request[Done]):
     session: int
 
 
+@method(0x0360)
+class NoteBackup(Request[Done]):
+    """The last backup was made at the time of this entry."""
+
+
+@method(0x0361)
+class EndHold(Request[Done]):
+    """The replicas that the last recovery has held may be deleted."""
+
+
 INTERNAL_METHODS = frozenset(
     request.METHOD
     for request in (
@@ -364,6 +374,8 @@ INTERNAL_METHODS = frozenset(
         CorrectCounts,
         CorrectUsage,
         RaiseNumbers,
+        NoteBackup,
+        EndHold,
         DrainServers,
         ForgetServers,
         ChooseReplicaCount,

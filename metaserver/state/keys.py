@@ -52,6 +52,8 @@ From cluster version 3 on:
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |
 | 0xa4                            | nothing: an administrator has set the replica count |
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
+| 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
+| 0xa9                            | the time of day of the last backup, in nanoseconds  |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
@@ -121,6 +123,8 @@ ENDING_SNAPSHOTS = b"\x9c"
 
 REPLICA_COUNT_CHOSEN = b"\xa4"
 MAINTENANCE = b"\xa5"
+RECOVERY = b"\xa8"
+LAST_BACKUP = b"\xa9"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

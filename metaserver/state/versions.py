@@ -52,3 +52,5 @@ UNCHANGED_IN_TRASH = 3
 ACCESS_SERVERS_CHANGE = 3
 """``AddAccess`` can change the servers of a machine, and can replace the access of a machine whose
 metaserver is a member, if the new access lists that metaserver."""
+RECOVERY = 3
+"""The state has the last recovery, and the time of the last backup."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import chunkservers, damage, disks, maintenance, metaservers, replicas, schedules, space
+from . import chunkservers, damage, disks, maintenance, metaservers, recovery, replicas, schedules, space
 
 Check = Callable[[Leader], Iterable[Alert]]
 
@@ -17,6 +17,9 @@ CHECKS: tuple[Check, ...] = (
     space.check,
     schedules.check,
     maintenance.check,
+    recovery.backup_old,
+    recovery.recovery_hold,
+    recovery.former_members,
 )
 
 FOR_LIMITED: dict[Check, Check] = {schedules.check: schedules.check_without_paths, disks.check: lambda leader: ()}

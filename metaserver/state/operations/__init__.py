@@ -19,6 +19,7 @@ from . import (  # noqa: F401
     punch,
     quotas,
     reap,
+    recovery,
     reintegrate,
     rename,
     restore,

@@ -19,6 +19,7 @@ from .inodes import Inodes
 from .modification_logs import ModificationLogs
 from .owner_usage import OwnerUsage
 from .quotas import Quotas
+from .recovery import Recoveries
 from .servers import Servers
 from .sessions import Sessions
 from .trash import Trash
@@ -55,6 +56,7 @@ class Tables:
         self.sessions = Sessions(kv)
         self.servers = Servers(kv)
         self.accesses = Accesses(kv)
+        self.recoveries = Recoveries(kv)
         self.locks = Locks(kv, self.totals)
         self.modlogs = ModificationLogs(kv, self.totals, self.sessions)
 

@@ -15,7 +15,7 @@ from tidefs.fs.access.rights import (
     OF_THE_UNLIMITED,
 )
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, chunk, disks, locks, meta, monitoring, promises, raft
+from tidefs.fs.messages import access, chunk, disks, locks, meta, monitoring, promises, raft, recovery
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports.network import STRANGER, Speaker
@@ -29,6 +29,7 @@ BETWEEN_SERVERS = {
     *(raft.RequestVote, raft.VoteReply, raft.Append, raft.AppendReply, raft.Heartbeat),
     *(raft.HeartbeatReply, raft.TimeoutNow, raft.AskReadIndex, raft.ReadIndex, raft.Greet),
     *(raft.GetClusterVersion, raft.OfferSnapshot, raft.SnapshotPiece),
+    recovery.FenceMember,
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
 TO_CLIENTS = {locks.LocksGranted, promises.Recall, promises.Downgrade, raft.MembersAre}
