@@ -4,8 +4,8 @@ from ..fs.errors import Code, TideError
 from ..fs.labels import check_labels
 from ..fs.limits import MIB
 from ..fs.log import LEVELS
-from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.messages.disks import DISKS_MAX
+from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.process.config import Config, Size
 from .storage.journal_format import RECORD_MAX_BYTES
 from .storage.store import SEGMENT_BYTES

@@ -210,7 +210,8 @@ def add_local(
         _judge(report, cluster, member, server)
         members.append(server)
     report.servers = [*members, *known.values()]
-    report.problems += [alert.sentence() for alert in crash_loops(cluster.folder)]
+    for alert in crash_loops(cluster.folder):
+        report.add(alert)
     report.problems = [with_names(cluster, problem) for problem in report.problems]
     report.notes = [with_names(cluster, note) for note in report.notes]
     report.alerts = [

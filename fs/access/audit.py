@@ -22,9 +22,9 @@ from ..messages import (
     volumes,
 )
 from ..messages.base import Request
+from ..messages.clients import EvictClient
 from ..messages.maintenance import StartMaintenance, StopMaintenance
 from ..messages.replica_count import SetReplicaCount
-from ..messages.clients import EvictClient
 from ..ports.clock import Clock
 from ..rpc.peer import Peer
 

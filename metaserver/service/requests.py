@@ -47,8 +47,8 @@ from .chunkservers import ChunkserverAdministration
 from .clients import ClientAdministration
 from .cluster_status import space, status
 from .compound import Execution, parse
-from .incidents import Incident
 from .disks import DiskRequests
+from .incidents import Incident
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .member_status import MemberView

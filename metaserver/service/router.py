@@ -283,6 +283,7 @@ class Router:
     def _get_activity(self, incoming: Incoming) -> Awaitable[None]:
         term = self._leading()
         return term.during(self._monitor.answer_activity(incoming, term))
+
     def _change_recovery_records(self, incoming: Incoming) -> Awaitable[None]:
         return self._leading().during(self.backups.change(incoming))
 

@@ -4,7 +4,17 @@ from collections.abc import Callable, Iterable
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import chunkservers, damage, disks, maintenance, metaservers, recovery, replicas, schedules, space
+from . import (
+    chunkservers,
+    damage,
+    disks,
+    maintenance,
+    metaservers,
+    recovery,
+    replicas,
+    schedules,
+    space,
+)
 
 Check = Callable[[Leader], Iterable[Alert]]
 
@@ -22,7 +32,10 @@ CHECKS: tuple[Check, ...] = (
     recovery.former_members,
 )
 
-FOR_LIMITED: dict[Check, Check] = {schedules.check: schedules.check_without_paths, disks.check: lambda leader: ()}
+FOR_LIMITED: dict[Check, Check] = {
+    schedules.check: schedules.check_without_paths,
+    disks.check: lambda leader: (),
+}
 """The substitutes for checks whose findings a machine with limited access must not see."""
 
 

@@ -15,7 +15,17 @@ from tidefs.fs.access.rights import (
     OF_THE_UNLIMITED,
 )
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, chunk, disks, locks, meta, monitoring, promises, raft, recovery
+from tidefs.fs.messages import (
+    access,
+    chunk,
+    disks,
+    locks,
+    meta,
+    monitoring,
+    promises,
+    raft,
+    recovery,
+)
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports.network import STRANGER, Speaker
