@@ -6,6 +6,8 @@ from collections.abc import Callable
 import trio
 
 from ..fs.access.guard import Guard
+from ..fs.access.identity_network import IdentityNetwork
+from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.places import ServerPlace
@@ -111,6 +113,8 @@ async def _serve(
                 handler = guard.handling(capabilities.handling(service.handle))
                 opened = guard.opening()
                 tasks.start_soon(guard.run)
+            if isinstance(ports.network, IdentityNetwork):
+                tasks.start_soon(Renewer(ports.network).run, ports, config.metaservers)
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(reporter.run, place, store, fence, service.handle)

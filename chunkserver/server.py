@@ -57,7 +57,8 @@ async def _run_server(config_path: str) -> None:
     config = _with_table_file(config, config_path)
     ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
     if config.identity:
-        ports, _ = secured(ports, config.identity, RealDisk(config.access or config.identity))
+        trusted = config.access or config.identity
+        ports, _ = secured(ports, config.identity, trusted, RealDisk(trusted))
     stopping = trio.Event()
     try:
         async with trio.open_nursery() as nursery:

@@ -47,6 +47,7 @@ BUSY_DELAY_MS = 20
 HELLO_TIMEOUT_MS = 5_000
 CALL_TIMEOUT_MS = 10_000
 CONNECT_TIMEOUT_MS = 3_000
+RENEW_WAIT_MS = 60_000  # a metaserver delays its reply to Renew for at most this long
 BACKOFF_FIRST_MS = 10
 BACKOFF_MAX_MS = 1_000
 

@@ -155,7 +155,7 @@ class _Node:
         )
         self._admission, self._guard = None, None
         if access is not None:
-            self._admission = Admission(config.cluster, driver, self._transport, access)
+            self._admission = Admission(config, driver, self._transport, access, ports)
             self._guard = Guard(config.cluster, ports.clock, self._admission.access)
         self._monitor = Monitor(config, ports, driver, self._view)
         self._router = Router(

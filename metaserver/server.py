@@ -91,9 +91,8 @@ async def _run_server(config_path: str) -> None:
         disk = RealDisk(folder)
         ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
         if config.identity:
-            ports, access = secured(
-                ports, config.identity, RealDisk(config.access or config.identity)
-            )
+            trusted = config.access or config.identity
+            ports, access = secured(ports, config.identity, trusted, RealDisk(trusted))
         stores = LmdbStores(disk, folder, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 

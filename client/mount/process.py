@@ -105,12 +105,10 @@ async def _mount_and_serve(
         request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
     )
     counters = Counters()
-    ports = Ports(
-        RealClock(),
-        RealRandomness(),
-        RealDisk("/"),
-        client_network(RealNetwork(), request.identity),
-    )
+    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    network = client_network(ports, request.identity)
+    ports = ports._replace(network=network)
+    nursery.start_soon(network.keep_renewed, request.addresses)
     notices = Notices(request.point, request.root, request.options.on_conflict)
     with ExitStack() as folders:
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from ...chunkserver.config import ChunkserverConfig
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.access.identity_files import CERTIFICATE, KEY, PINS, IdentityFiles
 from ...fs.access.keyring import Keyring, own_folder
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER, Enrolled
@@ -33,6 +34,7 @@ def issue_identities(folder: Path, paths: Sequence[str]) -> dict[str, Path]:
     addresses = sorted({one for config in configs.values() for one in _metaservers(config)})
     try:
         access.make_authority(folder, cluster)
+        _check_not_replaced(folder, cluster)
         certificate, key = _issue(folder, Speaker(cluster, CLIENT, OWNER))
         authority = access.authority(folder).encode()
         Keyring(own_folder()).keep(Enrolled(cluster, certificate), key, authority, addresses)
@@ -41,6 +43,21 @@ def issue_identities(folder: Path, paths: Sequence[str]) -> dict[str, Path]:
         raise Failure(
             Exit.LACKING, f"{error.filename}: {error.strerror}; choose a folder that you can write"
         ) from None
+
+
+def _check_not_replaced(folder: Path, cluster: str) -> None:
+    """Failure: this user's identity has taken part in replacing the authority in ``folder``."""
+    own = own_folder() / cluster
+    if not (own / PINS).exists():
+        return
+    trusted = IdentityFiles(own, own).read()
+    if trusted.pins or trusted.authorities != [access.authority(folder).encode()]:
+        raise Failure(
+            Exit.WRONG,
+            f"the authority in {folder} was replaced, or is being replaced: afterwards, copy"
+            f" {AUTHORITY} and {AUTHORITY_KEY} from the identity directory of a metaserver to"
+            f" {folder / access.ACCESS}",
+        )
 
 
 def _load(path: str) -> ServerConfig:
@@ -65,7 +82,7 @@ def _identify(folder: Path, config: ServerConfig) -> Path:
     shared = [AUTHORITY, AUTHORITY_KEY] if role == METASERVER else [AUTHORITY]
     files = [(name, (folder / access.ACCESS / name).read_bytes()) for name in shared]
     own = folder / f"{role}-{config.server}"
-    access.write_secrets(own, [*files, (access.KEY, key), (access.CERTIFICATE, certificate)])
+    access.write_secrets(own, [*files, (KEY, key), (CERTIFICATE, certificate)])
     return own
 
 

@@ -38,8 +38,8 @@ class RpcClient:
     def __init__(self, nursery: trio.Nursery, way: Way) -> None:
         self._nursery = nursery
         self._hello = Identity(way.cluster, CLIENT, 0).hello()
-        network = client_network(RealNetwork(), way.identity)
-        self._ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), network)
+        ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        self._ports = ports._replace(network=client_network(ports, way.identity))
         self._peers: dict[str, Peer] = {}
 
     async def ask(

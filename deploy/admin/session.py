@@ -8,7 +8,7 @@ import trio
 
 from ...client.servers.leader_link import SessionOwner
 from ...client.servers.metaserver import MetaClient
-from ...fs.access.keyring import client_network
+from ...fs.access.keyring import ClientNetwork, client_network
 from ...fs.errors import TideError
 from ...fs.log import set_up
 from ...fs.messages.base import Message, Request
@@ -28,7 +28,8 @@ T = TypeVar("T")
 class Session:
     """Sends requests, including changes, to whichever metaserver leads."""
 
-    def __init__(self, meta: MetaClient) -> None:
+    def __init__(self, meta: MetaClient, network: ClientNetwork) -> None:
+        self.network = network
         self._meta = meta
 
     async def ask(self, request: Request[R]) -> R:
@@ -55,12 +56,9 @@ def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
 async def _in_session(
     target: Target, work: Callable[[Session], Awaitable[T]]
 ) -> T | TideError | Failure:
-    ports = Ports(
-        RealClock(),
-        RealRandomness(),
-        RealDisk("/"),
-        client_network(RealNetwork(), target.way.identity),
-    )
+    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    network = client_network(ports, target.way.identity)
+    ports = ports._replace(network=network)
     who = SessionOwner(os.uname().nodename, os.getpid(), LEADER_TIMEOUT_MS)
     meta = MetaClient(ports, target.metaserver_addresses(), who, memory=target.memory())
     outcome: T | TideError | Failure
@@ -68,7 +66,7 @@ async def _in_session(
         nursery.start_soon(meta.run)
         try:
             await meta.wait_linked(LEADER_TIMEOUT_MS)
-            outcome = await work(Session(meta))
+            outcome = await work(Session(meta, network))
         except (TideError, Failure) as error:
             outcome = error  # raised outside of the nursery, it is not in an exception group
         with trio.CancelScope(shield=True):

@@ -31,6 +31,7 @@ from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_file import new_server_id
 from ..local_cluster.folder import locked
+from .authority import readmit, replace_authority
 
 _TIME = re.compile(r"(\d{1,5})([hd])")
 _HOURS = {"h": 1, "d": 24}
@@ -47,6 +48,9 @@ def access() -> None:
     is closed by `enable` or `issue`, everybody who can reach its ports can use all files.
     """
 
+
+access.add_command(replace_authority)
+access.add_command(readmit)
 
 _folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 _source = click.argument("source", metavar="SOURCE")
@@ -295,10 +299,16 @@ def remove(source: str, names: tuple[str, ...]) -> None:
     """Take access back. It ends within a second, also for who is connected."""
     target = Target(source)
     check_closed(target)
+    owners = [one.name for one in _all(target) if one.is_owner and not one.token]
     missing = ask(target, lambda session: _remove(session, names))
     removed = len(names) - len(missing)
     if removed:
         click.echo(f"{count(removed, 'machine has', 'machines have')} no access any more")
+    for name in sorted(set(owners).intersection(names)):
+        click.echo(
+            f"{name} had a metaserver, so it still knows the key of the certificate authority: run"
+            f" `tidefs access replace-authority {target.name}`"
+        )
     if missing:
         there = ", ".join(access.name for access in _all(target)) or "none"
         raise Failure(Exit.WRONG, f"{', '.join(missing)}: no such machine; there are: {there}")

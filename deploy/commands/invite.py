@@ -32,7 +32,7 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
 
     It prints the command to be typed there. The machine is trusted: it can use all files, until
     `tidefs access remove`. With a metaserver it gets the key of the cluster's authority, which
-    cannot be taken back.
+    stays valid until `tidefs access replace-authority`.
 
     For a machine that has lost its disks, use its NAME again.
     """

@@ -1,6 +1,7 @@
 """The authority of a cluster on this machine, and the identities of its servers. Who else may use
 the cluster is in its state."""
 
+import os
 import socket
 from collections.abc import Sequence
 from ipaddress import ip_address
@@ -10,6 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from ...fs.access.identity_files import CERTIFICATE, COMMAND_IDENTITIES, KEY, IdentityFiles
 from ...fs.access.keyring import IDENTITY, credentials_in
 from ...fs.access.tokens import identify as request_identity
 from ...fs.errors import TideError
@@ -24,11 +26,11 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import Authority, holder_of, issue, new_authority, new_key, public_half
 from ...fs.tls.network import Credentials
+from ...fs.tls.signatures import is_key_of
 from ..exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
 
 ACCESS = "access"
-CERTIFICATE, KEY = "certificate.pem", "key.pem"
 
 
 def authority(folder: Path) -> str:
@@ -73,10 +75,11 @@ def close(folder: Path, file: ClusterFile, address: str) -> ClusterFile:
 
 
 def identify(folder: Path, cluster: str, member: Member) -> None:
-    """Give a server a new identity: a lost one may have had its name, with another number. On a
-    machine without the authority's key it has got one when the machine joined."""
+    """Give a server an identity, unless it has one: a lost server may have had its name, with
+    another number. On a machine without the authority's key it has got one when the machine
+    joined."""
     speaker = Speaker(cluster, member.role, member.server)
-    own = issued(folder, speaker)
+    own = _needed(folder, speaker, IdentityFiles(folder / member.name / IDENTITY, folder / ACCESS))
     if own is not None:
         keep_identity(folder / member.name, *own)
 
@@ -84,12 +87,30 @@ def identify(folder: Path, cluster: str, member: Member) -> None:
 def identify_owner(folder: Path, cluster: str, sockets: Path) -> None:
     """Put an identity beside the sockets: for who may use these, and needs a metaserver on another
     machine."""
-    own = issued(folder, Speaker(cluster, CLIENT, OWNER))
-    if own is None:
-        joined = folder / ACCESS / cluster
+    joined, directory = folder / ACCESS / cluster, sockets / IDENTITY
+    own = _needed(
+        folder, Speaker(cluster, CLIENT, OWNER), IdentityFiles(directory, folder / ACCESS)
+    )
+    if own is None and joined.exists():
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
-    keep_identity(sockets, *own)
-    write_secrets(sockets / IDENTITY, [(AUTHORITY, authority(folder).encode())])
+    if own is not None:
+        keep_identity(sockets, *own)
+    write_secrets(directory, [(AUTHORITY, authority(folder).encode())])
+    listed = b"\0".join([os.fsencode(cluster), os.fsencode(directory.absolute())])
+    write_secrets(folder / ACCESS, [(COMMAND_IDENTITIES, listed)])
+
+
+def _needed(folder: Path, speaker: Speaker, files: IdentityFiles) -> tuple[bytes, bytes] | None:
+    """A certificate and key in place of ``files``; None: they are valid, or nothing can be issued.
+    The key stays if possible, because the cluster has recorded it."""
+    try:
+        standing, key = files.read(), (files.directory / KEY).read_bytes()
+    except (TideError, OSError):
+        return issued(folder, speaker)
+    own = standing.own()
+    if own.speaker != speaker or not is_key_of(standing.certificate, key):
+        return issued(folder, speaker)
+    return None if own.issuer else issued(folder, speaker, key)
 
 
 def fetch_identity(folder: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
@@ -140,14 +161,14 @@ def take_over(folder: Path, cluster: str) -> Credentials:
     return joined
 
 
-def issued(folder: Path, speaker: Speaker) -> tuple[bytes, bytes] | None:
-    """A certificate and its key; None: the authority's key is not here."""
+def issued(folder: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, bytes] | None:
+    """A certificate and its key, by default a new one; None: the key of the present authority is
+    not in the directory."""
     files = _files(folder)
-    signing = files.text(AUTHORITY_KEY)
-    if not signing:
+    signer = Authority(files.text(AUTHORITY).encode(), files.text(AUTHORITY_KEY).encode())
+    if not is_key_of(*signer):
         return None
-    key = new_key()
-    signer = Authority(files.text(AUTHORITY).encode(), signing.encode())
+    key = key or new_key()
     return issue(signer, speaker, public_half(key)), key
 
 

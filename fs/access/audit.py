@@ -12,6 +12,7 @@ from typing import Any
 
 from ..messages import (
     access,
+    authority,
     check,
     chunkservers,
     disks,
@@ -44,6 +45,7 @@ ACTS = frozenset(
         own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
         *(recovery.RecordBackup, recovery.AcceptRecovery),
+        *(authority.ReplaceAuthority, authority.Readmit),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),
         *(StartMaintenance, StopMaintenance, SetReplicaCount),
@@ -98,3 +100,4 @@ def _described(request: Request[Any]) -> str:
 
 
 _LEFT_OUT = {"secret", "public_key", "capability", "source_capability", "nonce"}
+_LEFT_OUT |= {"proof", "certificate", "sponsor", "stage"}

@@ -13,17 +13,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+import trio
 
 from ..errors import Code, TideError
 from ..messages.access import Enrolled
 from ..messages.remembered import FILE, decode
-from ..ports.network import Listener, Network, Stream
-from ..tls.network import NEW_IDENTITY, Credentials, TlsNetwork
+from ..ports import Ports
+from ..ports.network import Listener, Stream
+from ..tls.network import NEW_IDENTITY, Credentials
+from .identity_files import IdentityFiles
+from .identity_network import IdentityNetwork
+from .renewer import Renewer
 
 FOLDER = "tidefs/identities"
 LIMITS = "limits"
@@ -128,20 +133,30 @@ class ClientNetwork:
     """The network of a client: under TLS where it has an identity for the first address, and from
     then on for all of them, since a process uses one cluster."""
 
-    def __init__(self, inner: Network, keyring: Keyring, own: Path | None) -> None:
+    def __init__(self, ports: Ports, keyring: Keyring, own: Path | None) -> None:
         """``own``: the folder that has the identity as soon as there is one; else the keyring is
         searched."""
-        self._inner = inner
+        self._ports = ports
+        self._inner = ports.network
         self._keyring = keyring
         self._own = own
-        self._secure: TlsNetwork | None = None
+        self._secure: IdentityNetwork | None = None
+        self._secured = trio.Event()
 
     async def connect(self, address: str) -> Stream:
         if self._secure is None and address.startswith("tcp:"):
             found = self._find(address)
             if found is not None:
-                self._secure = TlsNetwork(self._inner, found)
+                directory = Path(found.certificate).parent
+                self._secure = IdentityNetwork(self._ports, IdentityFiles(directory, directory))
+                self._secured.set()
         return await (self._secure or self._inner).connect(address)
+
+    async def keep_renewed(self, addresses: Sequence[str]) -> None:
+        """Follow replacements of the authority, from the first use of an identity on. For ever."""
+        await self._secured.wait()
+        assert self._secure is not None
+        await Renewer(self._secure).run(self._ports._replace(network=self), addresses)
 
     async def listen(self, address: str) -> Listener:
         return await self._inner.listen(address)
@@ -152,6 +167,6 @@ class ClientNetwork:
         return self._keyring.find(address)
 
 
-def client_network(network: Network, own: Path | None = None) -> Network:
+def client_network(ports: Ports, own: Path | None = None) -> ClientNetwork:
     """A network with the identities of this user, or with the one in the folder ``own``."""
-    return ClientNetwork(network, Keyring(own_folder()), own)
+    return ClientNetwork(ports, Keyring(own_folder()), own)

@@ -9,6 +9,7 @@ from typing import Any
 from ..errors import TideError
 from ..messages import (
     access,
+    authority,
     check,
     chunk,
     chunkservers,
@@ -34,7 +35,7 @@ from ..messages import (
 )
 from ..messages.base import METHODS, Request
 
-OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol})
+OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
 """What somebody without an identity may ask."""
 
 OF_ALL_CLIENTS = frozenset(
@@ -53,6 +54,7 @@ OF_ALL_CLIENTS = frozenset(
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk, chunk.LocateChunk),
         *(chunk.GetFingerprints, chunk.GetChunkRanges, chunk.AssembleChunk),
         *(volumes.ListVolumes, raft.GetMember, tree_size.GetTreeSize),
+        authority.Renew,
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         *(own_snapshots.SetOwnSchedule, own_snapshots.ListOwnSnapshots),
     }
@@ -88,6 +90,7 @@ OF_OWNERS = frozenset(
     {
         *(access.ListAccess, access.AddAccess, access.RemoveAccess),
         *(recovery.ReadBackup, recovery.RecordBackup, recovery.AcceptRecovery, recovery.GetLogEnd),
+        *(authority.GetReplacement, authority.ReplaceAuthority, authority.Readmit),
     }
 )
 """What only the owner of the cluster may ask."""
@@ -98,6 +101,7 @@ OF_CHUNKSERVERS = frozenset(
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk),
         chunk.GetBlockSums,
         disks.ReportDisks,
+        authority.Renew,
     }
 )
 """What a chunkserver may ask: who has taken one over has the bytes there, but not the names."""

@@ -10,8 +10,9 @@ from ..ports import Ports
 from ..ports.disk import Disk
 from ..rpc.connection import REFUSAL
 from ..rpc.frames import encode
-from ..tls.network import TlsNetwork
 from .authority_files import AUTHORITY, AuthorityFiles
+from .identity_files import IdentityFiles
+from .identity_network import IdentityNetwork
 from .keyring import credentials_in
 
 WANTS_TLS = Refusal(
@@ -21,16 +22,16 @@ WANTS_TLS = Refusal(
 )
 
 
-def secured(ports: Ports, identity: str, access: Disk) -> tuple[Ports, AuthorityFiles]:
-    """The ports with TLS, and the files in the folder ``access``. ``identity``: the folder with the
-    certificate of the server."""
-    files = AuthorityFiles(access)
+def secured(ports: Ports, identity: str, access: str, disk: Disk) -> tuple[Ports, AuthorityFiles]:
+    """The ports with TLS, and the files in the directory ``access``, which is the root of ``disk``.
+    ``identity``: the directory with the certificate of the server."""
+    files = AuthorityFiles(disk)
     authority = files.text(AUTHORITY)
     if not authority:
         raise TideError(
             Code.BAD_CONFIG, f"{identity} has no {AUTHORITY}: copy the whole folder of this server"
         )
-    own = credentials_in(Path(identity), authority)
+    credentials_in(Path(identity), authority)  # checks the permissions of the key
     refusal = b"".join(encode((REFUSAL, WANTS_TLS.code, WANTS_TLS.detail)))
-    network = TlsNetwork(ports.network, own, refusal)
+    network = IdentityNetwork(ports, IdentityFiles(Path(identity), Path(access)), refusal)
     return ports._replace(network=network), files

@@ -11,18 +11,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-import trio
-
 from ..errors import Code, TideError
 from ..messages.access import Enrol, Enrolled, GetAuthority, Identify
 from ..messages.base import Message, Request
-from ..messages.hello import ANY_CLUSTER, CLIENT, METASERVER
 from ..ports import Ports
-from ..rpc.handshake import Identity
-from ..rpc.peer import connect, no_requests
 from ..tls.certificates import fingerprint, new_key, public_half
 from ..tls.network import Credentials, TlsNetwork
 from .keyring import Keyring
+from .one_request import ask_once
 
 SECRET_BYTES = 10
 FINGERPRINT_BYTES = 15
@@ -97,18 +93,4 @@ async def _ask_any(
 
 async def _ask(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:
     """One question, on a connection of its own."""
-    own = ports._replace(network=TlsNetwork(ports.network, credentials))
-    hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
-    outcome: R | TideError
-    async with trio.open_nursery() as nursery:
-        try:
-            peer = await connect(
-                own, address, hello, no_requests, nursery, expected_role=METASERVER
-            )
-            outcome = await peer.call(request)
-        except TideError as error:
-            outcome = error  # raised outside of the nursery, it is not in an exception group
-        nursery.cancel_scope.cancel()
-    if isinstance(outcome, TideError):
-        raise outcome
-    return outcome
+    return await ask_once(ports, TlsNetwork(ports.network, credentials), address, request)

@@ -40,7 +40,7 @@ def new_key() -> bytes:
 def public_half(key: bytes) -> bytes:
     """The public key that belongs to a private one, both in PEM."""
     return (
-        _private(key)
+        private_key(key)
         .public_key()
         .public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
     )
@@ -49,7 +49,7 @@ def public_half(key: bytes) -> bytes:
 def new_authority(cluster: str) -> Authority:
     """The authority of a new cluster, or of one that had none."""
     key = new_key()
-    private = _private(key)
+    private = private_key(key)
     name = _named(f"TideFS cluster {cluster}"[:64])
     usage = x509.KeyUsage(
         digital_signature=True,
@@ -91,7 +91,7 @@ def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
         _of(_named(f"TideFS {speaker.role}"), issuer, public)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
-        .sign(_private(authority.key), hashes.SHA256())
+        .sign(private_key(authority.key), hashes.SHA256())
     )
     return certificate.public_bytes(serialization.Encoding.PEM)
 
@@ -130,9 +130,11 @@ def fingerprint(certificate: bytes) -> bytes:
         raise TideError(Code.INVALID, "that is not a certificate") from None
 
 
-def _private(key: bytes) -> ec.EllipticCurvePrivateKey:
+def private_key(key: bytes) -> ec.EllipticCurvePrivateKey:
+    """Parse a key in PEM. ValueError: it is damaged."""
     found = serialization.load_pem_private_key(key, password=None)
-    assert isinstance(found, ec.EllipticCurvePrivateKey), "such keys are made here"
+    if not isinstance(found, ec.EllipticCurvePrivateKey):
+        raise ValueError("not the key of an elliptic curve")
     return found
 
 

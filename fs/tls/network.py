@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -17,7 +18,8 @@ from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
 from ..log import Once
 from ..messages.hello import CLIENT
 from ..ports.network import STRANGER, Listener, Network, Stream
-from .stream import PlainError, TlsStream
+from .signatures import Presented, certificates_in, examine
+from .stream import PlainError, TlsStream, UntrustedError
 
 NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"
 
@@ -60,12 +62,49 @@ class Credentials(NamedTuple):
 class TlsNetwork:
     """The network of a process with an identity."""
 
-    def __init__(self, inner: Network, credentials: Credentials, refusal: bytes = b"") -> None:
-        """``refusal`` is sent to who speaks without TLS."""
+    def __init__(
+        self,
+        inner: Network,
+        credentials: Credentials,
+        refusal: bytes = b"",
+        admits: Callable[[Presented], bool] | None = None,
+    ) -> None:
+        """``refusal`` is sent to who speaks without TLS. ``admits``: a further condition for the
+        certificate of the other side, in both directions."""
         self._inner = inner
         self._refusal = refusal
-        self._to_servers = credentials.context(is_server=False)
-        self._credentials = credentials
+        self._admits = admits
+        self._streams: WeakKeyDictionary[TlsStream, Presented] = WeakKeyDictionary()
+        self._to_clients: ssl.SSLContext | None = None
+        self.use(credentials)
+
+    def use(self, credentials: Credentials) -> None:
+        """Use these for new connections. BAD_CONFIG: the former ones stay in use."""
+        to_servers = credentials.context(is_server=False)
+        if self._to_clients is not None:
+            self._to_clients = credentials.context(is_server=True)
+        self._to_servers, self._credentials = to_servers, credentials
+        self._authorities = certificates_in(credentials.authority.encode())
+
+    def review(self) -> None:
+        """Close the connections that ``admits`` does not allow any more."""
+        for stream, other in list(self._streams.items()):
+            if self._admits is not None and not self._admits(other):
+                del self._streams[stream]
+                stream.close()
+
+    def _check(self, stream: TlsStream) -> None:
+        certificate = b"" if self._admits is None else stream.certificate()
+        if self._admits is None or not certificate:
+            return
+        other = examine(certificate, self._authorities)
+        if not self._admits(other):
+            raise UntrustedError(
+                Code.DISCONNECTED,
+                f"the certificate authority is being replaced, and the key of {stream.remote}"
+                f" ({other.speaker.role} {other.speaker.number:016x}) is not recorded",
+            )
+        self._streams[stream] = other
 
     async def connect(self, address: str) -> Stream:
         stream = await self._inner.connect(address)
@@ -76,6 +115,7 @@ class TlsNetwork:
             await secure.shake_hands()
             if secure.speaker is not None and secure.speaker.role == CLIENT:
                 raise TideError(Code.DISCONNECTED, f"{address} is a client, not a server")
+            self._check(secure)
         except PlainError as error:
             stream.close()
             raise TideError(
@@ -91,7 +131,15 @@ class TlsNetwork:
         listener = await self._inner.listen(address)
         if not address.startswith("tcp:"):
             return listener
-        return _TlsListener(listener, self._credentials.context(is_server=True), self._refusal)
+        self._to_clients = self._credentials.context(is_server=True)
+        return _TlsListener(listener, self._accept, self._refusal)
+
+    async def _accept(self, stream: Stream) -> TlsStream:
+        assert self._to_clients is not None
+        secure = TlsStream(stream, self._to_clients, is_server=True)
+        await secure.shake_hands()
+        self._check(secure)
+        return secure
 
 
 def without_tls(network: Network) -> Network:
@@ -100,9 +148,11 @@ def without_tls(network: Network) -> Network:
 
 
 class _TlsListener:
-    def __init__(self, inner: Listener, context: ssl.SSLContext, refusal: bytes) -> None:
+    def __init__(
+        self, inner: Listener, accept: Callable[[Stream], Awaitable[TlsStream]], refusal: bytes
+    ) -> None:
         self._inner = inner
-        self._context = context
+        self._accept = accept
         self._refusal = refusal
         self._once = Once(log)
 
@@ -112,10 +162,9 @@ class _TlsListener:
 
     async def accept_forever(self, handle: Callable[[Stream], Awaitable[None]]) -> None:
         async def secured(stream: Stream) -> None:
-            secure = TlsStream(stream, self._context, is_server=True)
             try:
                 with trio.fail_after(HELLO_TIMEOUT_MS / 1000):
-                    await secure.shake_hands()
+                    secure = await self._accept(stream)
             except trio.TooSlowError:
                 return  # it says nothing
             except TideError as error:

@@ -34,6 +34,10 @@ class PlainError(TideError):
     """The other side speaks without TLS."""
 
 
+class UntrustedError(TideError):
+    """No trusted authority has signed the certificate of the other side."""
+
+
 class TlsStream:
     """One connection. ``shake_hands`` must have returned before it is used."""
 
@@ -77,6 +81,11 @@ class TlsStream:
         names = found.get("subjectAltName", ())
         uris = [value for kind, value in names if kind == "URI"]
         self.speaker = speaker_in(uris) or STRANGER
+
+    def certificate(self) -> bytes:
+        """That of the other side in PEM, even if it was not verified; empty: it has none."""
+        found = self._tls.getpeercert(binary_form=True)
+        return ssl.DER_cert_to_PEM_cert(found).encode() if found else b""
 
     def receive_nowait(self, buffer: memoryview) -> int | None:
         count, taken, has_ended = 0, 0, False
@@ -173,6 +182,7 @@ class TlsStream:
             reason = "the other side has closed the connection"
         elif isinstance(error, ssl.SSLCertVerificationError):
             reason = f"it is not of this cluster ({error.verify_message}); {_REMEDY}"
+            return UntrustedError(Code.DISCONNECTED, f"no TLS with {self.remote}: {reason}")
         elif "unknown ca" in reason:
             reason = f"the identity of this machine is not of that cluster; {_REMEDY}"
         return TideError(Code.DISCONNECTED, f"no TLS with {self.remote}: {reason}")

@@ -8,18 +8,40 @@ from __future__ import annotations
 
 import logging
 from hashlib import sha256
+from typing import Any
+
+import trio
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.trust import wanted_stage
 from ...fs.errors import Code, TideError
-from ...fs.messages.access import Access, AuthorityIs, Enrol, Enrolled, Identified, Identify
+from ...fs.messages.access import (
+    Access,
+    AuthorityIs,
+    Enrol,
+    Enrolled,
+    GetAuthority,
+    Identified,
+    Identify,
+)
+from ...fs.messages.authority import GetReplacement, KeyRecord, Readmit, Renew, ReplaceAuthority
+from ...fs.messages.base import Request
 from ...fs.messages.hello import CLIENT
+from ...fs.ports import Ports
 from ...fs.ports.network import Speaker
-from ...fs.rpc.peer import Incoming
+from ...fs.rpc.peer import Handler, Incoming
 from ...fs.tls.certificates import Authority, check_public_key, issue
+from ...fs.tls.signatures import examine
+from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.peers.transport import Transport
-from ..state.entries import SecureCluster, UseToken
-from ..state.versions import ACCESS
+from ..state.entries import RecordKey, SecureCluster, UseToken
+from ..state.operations.access import check_no_replacement
+from ..state.versions import ACCESS, AUTHORITY_REPLACEMENT
+from .holders import trust_in
+from .renewals import Renewals
+from .replacement import AuthorityReplacement
 
 log = logging.getLogger(__name__)
 
@@ -28,12 +50,32 @@ class Admission:
     """What one member knows of it. Any member answers; the leader decides."""
 
     def __init__(
-        self, cluster: str, driver: Driver, transport: Transport, files: AuthorityFiles
+        self,
+        config: MetaserverConfig,
+        driver: Driver,
+        transport: Transport,
+        files: AuthorityFiles,
+        ports: Ports,
     ) -> None:
-        self._cluster = cluster
+        network = ports.network if isinstance(ports.network, IdentityNetwork) else None
+        self._renewals = Renewals(config.cluster, driver, transport, network)
+        self._replacement = AuthorityReplacement(config, driver, transport, ports.clock)
+        self._cluster = config.cluster
         self._driver = driver
         self._transport = transport
         self._files = files
+
+    def handlers(self) -> dict[type[Request[Any]], Handler]:
+        """The requests that any member passes to this class."""
+        return {
+            GetAuthority: self._tell_authority,
+            Enrol: self._answer_enrol,
+            Identify: self._identify,
+            Renew: self._renewals.answer,
+            GetReplacement: self._replacement.report,
+            ReplaceAuthority: self._replacement.begin,
+            Readmit: self._replacement.readmit,
+        }
 
     def access(self, speaker: Speaker) -> Access | None:
         """What a client may do, or the machine of a server; None: nothing."""
@@ -48,8 +90,14 @@ class Admission:
         return access if is_known else None
 
     async def run(self) -> None:
-        """Take over the files as soon as this member leads and the state can have them. For
-        ever."""
+        """For ever."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._take_over_files)
+            nursery.start_soon(self._renewals.run)
+            nursery.start_soon(self._replacement.run)
+
+    async def _take_over_files(self) -> None:
+        """As soon as this member leads and the state can have them."""
         while True:
             term = await self._driver.wait_leading()
             await self._driver.until(lambda: self._has_version() or not self._driver.leads())
@@ -67,11 +115,11 @@ class Admission:
 
     # --- identities --------------------------------------------------------------------------
 
-    def tell_authority(self, incoming: Incoming) -> None:
+    def _tell_authority(self, incoming: Incoming) -> None:
         """Answer a ``GetAuthority``."""
         incoming.reply(AuthorityIs(self._authority().certificate))
 
-    async def enrol(self, incoming: Incoming) -> None:
+    async def _answer_enrol(self, incoming: Incoming) -> None:
         """Answer an ``Enrol``, or have the leader do it."""
         request = incoming.request
         assert isinstance(request, Enrol)
@@ -91,13 +139,15 @@ class Admission:
         speaker = Speaker(self._cluster, CLIENT, access.number)
         log.info("%s has got an identity", access.name)
         certificate = issue(authority, speaker, request.public_key)
+        await self._record(certificate)
         return Enrolled(self._cluster, certificate, access.root, access.read_only, access.servers)
 
-    async def identify(self, incoming: Incoming) -> None:
+    async def _identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""
         request, speaker = incoming.request, incoming.peer.speaker
         assert isinstance(request, Identify)
         await self._driver.confirm()
+        check_no_replacement(self._driver.state.tables)
         access = None if speaker is None else self._driver.state.access(speaker.number)
         server = {} if access is None else dict(access.servers)
         if access is not None and (request.role, request.server) in access.servers:
@@ -106,7 +156,23 @@ class Admission:
             raise TideError(Code.ACCESS_DENIED, f"this machine may not have a {request.role}")
         its = Speaker(self._cluster, request.role, server[request.role], access.number)
         log.info("%s has %s %016x", access.name, its.role, its.number)
-        incoming.reply(Identified(issue(self._authority(), its, request.public_key)))
+        certificate = issue(self._authority(), its, request.public_key)
+        if self._driver.leads():  # otherwise the key is recorded when the server first reports
+            await self._record(certificate)
+        incoming.reply(Identified(certificate))
+
+    async def _record(self, certificate: bytes) -> None:
+        """Record the key in a new certificate. If that fails, its holder reports it later."""
+        state = self._driver.state
+        if state.totals.version < AUTHORITY_REPLACEMENT:
+            return
+        holder = examine(certificate, [])
+        stage = wanted_stage(trust_in(state, state.tables.key_records.rotation()))
+        record = KeyRecord(holder.speaker.role, holder.speaker.number, holder.key, stage, "token")
+        try:
+            await self._driver.perform(RecordKey(record, is_vouched=False))
+        except TideError as error:
+            log.warning("the key of a new identity is not recorded yet: %s", error)
 
     def _authority(self) -> Authority:
         found = self._driver.state.authority()

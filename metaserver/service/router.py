@@ -13,7 +13,6 @@ import trio
 from ...fs.access.audit import ACTS, Audit
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.messages.access import Enrol, GetAuthority, Identify
 from ...fs.messages.base import Done, Request
 from ...fs.messages.check import CheckState, RepairState, StateRepaired
 from ...fs.messages.hello import METASERVER
@@ -112,11 +111,7 @@ class Router:
             RepairState: self._repair_state,
         }
         if admission is not None:
-            self._local |= {
-                GetAuthority: admission.tell_authority,
-                Enrol: admission.enrol,
-                Identify: admission.identify,
-            }
+            self._local |= admission.handlers()
         for notice in get_args(RaftMessage):
             self._local[notice] = self._deliver
 

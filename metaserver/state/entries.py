@@ -4,6 +4,7 @@ import msgspec
 
 from ...fs.codec import pack
 from ...fs.messages.access import Access
+from ...fs.messages.authority import KeyRecord, Phase
 from ...fs.messages.base import Done, Message, Request, as_sent, method
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
@@ -186,6 +187,41 @@ class UseToken(Request[Access]):
     token: bytes
 
 
+@method(0x036C)
+class RecordKey(Request[Done]):
+    """Store the key or the stage of an identity. During a replacement of the authority, a new key
+    must be vouched for, during that replacement, by an administrator or a sponsor: IN_USE."""
+
+    record: KeyRecord
+    is_vouched: bool
+
+
+@method(0x036D)
+class BeginReplacement(Request[Done]):
+    """Enter PINNING with exactly these keys. Unused tokens are revoked, and machines lose their
+    metaservers that are not among ``members``."""
+
+    records: list[KeyRecord]
+    members: list[int]
+    force: bool
+
+
+@method(0x036E)
+class AdvanceReplacement(Request[Done]):
+    """Enter the phase after ``completed``. After PINNING the other fields are the new authority,
+    and the old one's signature of it."""
+
+    completed: Phase
+    certificate: bytes
+    key: bytes
+    signature: bytes
+
+
+@method(0x036F)
+class ForceReplacement(Request[Done]):
+    """The replacement in progress waits only for a majority of the metaservers."""
+
+
 @method(0x030F)
 class CopyOnWrite(Request[Done]):
     """A file gets a ``copy`` of a chunk that snapshots have, with its first ``length`` bytes, so
@@ -364,6 +400,10 @@ INTERNAL_METHODS = frozenset(
         SetSessionLease,
         SecureCluster,
         UseToken,
+        RecordKey,
+        BeginReplacement,
+        AdvanceReplacement,
+        ForceReplacement,
         CopyOnWrite,
         EmptyBin,
         PurgeHour,

@@ -54,6 +54,8 @@ From cluster version 3 on:
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
 | 0xa9                            | the time of day of the last backup, in nanoseconds  |
+| 0xae                            | Rotation: see ``key_records.py``                    |
+| 0xaf role, number               | KeyRecord                                           |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
@@ -125,6 +127,8 @@ REPLICA_COUNT_CHOSEN = b"\xa4"
 MAINTENANCE = b"\xa5"
 RECOVERY = b"\xa8"
 LAST_BACKUP = b"\xa9"
+ROTATION = b"\xae"
+KEY_RECORD = b"\xaf"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

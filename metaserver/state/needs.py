@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from ...fs.acl import NAMES as ACLS
 from ...fs.messages import (
+    authority,
     locks,
     meta,
     modlog,
@@ -139,6 +140,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.DiscardUpload: _nothing,  # the leader knows whose upload it is
     meta.ReportFailure: _nothing,  # it shows a capability
     meta.GetStatus: _nothing,
+    authority.Renew: _nothing,
     meta.Compound: _nothing,  # each step has its own, as each change of a Reintegrate
     meta.OpenSession: _nothing,
     meta.ResumeSession: _resume,

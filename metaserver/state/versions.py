@@ -45,6 +45,8 @@ migration adds these records (``operations/migration.py``). Features that need t
 end: ``Totals.migrated_index``."""
 CLUSTER_SETTINGS = 3
 """The cluster's replica count can be changed, and servers can be in maintenance."""
+AUTHORITY_REPLACEMENT = 3
+"""The keys of identities are recorded, and the certificate authority can be replaced."""
 WRITE_ONLY_FILES = 3
 """A limited client can lock a file that it may write but not read."""
 UNCHANGED_IN_TRASH = 3

@@ -10,6 +10,7 @@ import threading
 import pytest
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine, fails
+from tidefs.tests.deploy.synced_files import SyncedFiles
 from tidefs.tests.namespaces import Net
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -28,8 +29,7 @@ def machines(stage):
             subprocess.run(
                 [*TIDEFS, "umount", machine.folder / "files"], capture_output=True, check=False
             )
-        for name in SERVERS:
-            machine = made[name]
+        for machine in made.values():
             machine.tidefs("down", machine.folder / "tide", "--force", check=False)
 
 
@@ -102,3 +102,36 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
 
 def status(machine):
     return machine.tidefs("status", machine.folder / "tide", check=False).stdout
+
+
+def test_the_first_machine_is_retired_and_loses_its_power(machines, wait_until):
+    alpha, beta, gamma, fourth = machines.values()
+    tide = {machine: machine.folder / "tide" for machine in machines.values()}
+    alpha.tidefs("up", tide[alpha], "--chunkservers", 1, "--address", alpha.net.address("alpha"))
+    addresses = []
+    for machine in (beta, gamma, fourth):
+        roles = ["--metaserver"] + ["--chunkserver"] * (machine is not fourth)
+        said = alpha.tidefs("invite", tide[alpha], machine.name, *roles).stdout
+        said = machine.tidefs("join", found(r"join (\S+) DIR", said), tide[machine]).stdout
+        addresses += ["--address", found(r"--address (\S+) ", said)]
+    alpha.tidefs("cluster", "add", tide[alpha], *addresses[:4])
+    here = beta.folder / "files"
+    here.mkdir()
+    beta.tidefs("mount", tide[beta], here)
+    files = SyncedFiles()
+    files.start(here)
+    try:
+        alpha.tidefs("cluster", "replace", tide[alpha], "meta-1", *addresses[4:])
+        gamma.tidefs("down", tide[gamma], "--force")
+        said = beta.tidefs("access", "replace-authority", tide[beta], "--yes", "--force").stdout
+        assert re.findall(r"^(\w+) .* missed", said, re.MULTILINE) == ["gamma"] * 3
+        fourth.tidefs("down", tide[fourth], "--force")  # gamma must catch up without a leader
+        gamma.tidefs("up", tide[gamma])
+        files.advance()
+    finally:
+        files.stop()
+    assert (files.wrong, files.lost(here)) == ([], [])
+    wait_until(lambda: "may still trust" not in status(gamma))
+    assert (
+        "readmit SOURCE owner-" in alpha.tidefs("access", "list", tide[alpha], check=False).stderr
+    )

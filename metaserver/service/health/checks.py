@@ -15,6 +15,7 @@ from . import (
     schedules,
     space,
 )
+from .authority import check_authority
 
 Check = Callable[[Leader], Iterable[Alert]]
 
@@ -30,6 +31,7 @@ CHECKS: tuple[Check, ...] = (
     recovery.backup_old,
     recovery.recovery_hold,
     recovery.former_members,
+    check_authority,
 )
 
 FOR_LIMITED: dict[Check, Check] = {

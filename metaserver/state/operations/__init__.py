@@ -3,6 +3,7 @@
 from . import (  # noqa: F401
     access,
     access_times,
+    authority,
     chunks,
     chunkservers,
     cluster,

@@ -7,16 +7,18 @@ from msgspec.structs import replace
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import Access, AddAccess, RemoveAccess
+from ....fs.messages.authority import Phase
 from ....fs.messages.base import Done, Message
-from ....fs.messages.hello import METASERVER
+from ....fs.messages.hello import CLIENT, METASERVER
 from ....fs.replicated_limits import ACCESS_NAME_MAX, ACCESSES_MAX
 from ..effects import AccessChanged, Context
 from ..entries import SecureCluster, UseToken
 from ..tables.catalog import Tables
-from ..versions import ACCESS, ACCESS_SERVERS_CHANGE
+from ..versions import ACCESS, ACCESS_SERVERS_CHANGE, AUTHORITY_REPLACEMENT
 from .registry import Perform, operation
 
 NUMBER_END = 1 << 63
+EXPOSED_NAMES_MAX = 8
 
 
 @operation(SecureCluster)
@@ -37,6 +39,7 @@ def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> P
 def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     """See the request."""
     check_secured(tables)
+    check_no_replacement(tables)
     access = request.access
     _check_name(access.name)
     if not 0 < access.number < NUMBER_END:
@@ -55,8 +58,8 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
         raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the most")
 
     def perform(context: Context) -> Message:
-        if before is not None:
-            tables.accesses.remove(before)
+        if before is not None and before.number != access.number:
+            _remove(tables, before)
         tables.accesses.put(access)
         context.effects.append(AccessChanged())
         return Done()
@@ -74,7 +77,7 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
     _check_no_member(tables, found)
 
     def perform(context: Context) -> Message:
-        tables.accesses.remove(found)
+        _remove(tables, found)
         context.effects.append(AccessChanged())
         return Done()
 
@@ -104,6 +107,30 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
         return admitted
 
     return perform
+
+
+def _remove(tables: Tables, access: Access) -> None:
+    """Remove an access with its keys, and note a machine that knows the authority's key."""
+    tables.accesses.remove(access)
+    if tables.totals.version < AUTHORITY_REPLACEMENT:
+        return
+    records = tables.key_records
+    for role, number in [(CLIENT, access.number), *access.servers]:
+        records.remove(role, number)
+    rotation = records.rotation()
+    if access.is_owner and not access.token and access.name not in rotation.exposed_to:
+        names = (*rotation.exposed_to, access.name)[-EXPOSED_NAMES_MAX:]
+        records.put_rotation(replace(rotation, exposed_to=names))
+
+
+def check_no_replacement(tables: Tables) -> None:
+    """IN_USE while the authority is being replaced: the approved keys stay the only ones."""
+    if tables.key_records.rotation().phase is not Phase.STEADY:
+        raise TideError(
+            Code.IN_USE,
+            "the certificate authority is being replaced: finish that first, with"
+            " `tidefs access replace-authority`",
+        )
 
 
 def _check_version(tables: Tables) -> None:

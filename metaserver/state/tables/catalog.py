@@ -16,6 +16,7 @@ from .chunks import Chunks
 from .dentries import Names
 from .inline_data import InlineBytes
 from .inodes import Inodes
+from .key_records import KeyRecords
 from .modification_logs import ModificationLogs
 from .owner_usage import OwnerUsage
 from .quotas import Quotas
@@ -57,6 +58,7 @@ class Tables:
         self.servers = Servers(kv)
         self.accesses = Accesses(kv)
         self.recoveries = Recoveries(kv)
+        self.key_records = KeyRecords(kv)
         self.locks = Locks(kv, self.totals)
         self.modlogs = ModificationLogs(kv, self.totals, self.sessions)
 

@@ -1,0 +1,149 @@
+"""Drives a replacement of the certificate authority from a command, and shows its progress."""
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import trio
+
+from ...fs.access.identity_files import IdentityFiles
+from ...fs.access.keyring import Keyring, own_folder
+from ...fs.errors import Code, TideError
+from ...fs.messages.access import OWNER
+from ...fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
+from ..console import on_one_line, say
+from ..exits import Exit, Failure, failure_of
+from .letting_in import ask
+from .session import Session
+from .target import Target
+
+POLL_S = 0.25
+QUIET_S = 3.0
+"""Running machines report within this time. Those that take longer are named."""
+LAST_REPORTS_S = 15.0
+"""How long running machines get to report that they have dropped the old authority."""
+
+_STEPS = {
+    Phase.PINNING: "step 1 of 4: accepting only the listed keys",
+    Phase.TRUSTING: "step 2 of 4: distributing the new authority",
+    Phase.REISSUING: "step 3 of 4: issuing new certificates",
+    Phase.STEADY: "step 4 of 4: retiring the old authority",
+}
+
+
+def describe(holder: Holder) -> str:
+    """The name of an identity in a sentence."""
+    return f"{on_one_line(holder.machine)} ({holder.role} {holder.number:016x})"
+
+
+def explained(error: TideError) -> Failure:
+    """A refusal with its remedy."""
+    if error.code is Code.UNKNOWN_METHOD:
+        return Failure(Exit.LACKING, "this needs release 0.3 on all metaservers: upgrade them")
+    if error.code is Code.WRONG_ROLE:
+        return Failure(Exit.LACKING, "run this command on a machine that has a metaserver")
+    return failure_of(error)
+
+
+def survey(target: Target, *, force: bool) -> Replacement:
+    """What a replacement would renew, as soon as all keys are known; or its progress."""
+
+    async def work(session: Session, owner: bytes) -> Replacement:
+        waiting = _Waiting(
+            "has not reported its key: start its servers or a mount there, with release 0.3;"
+            " remove it if it is gone; or use --force"
+        )
+        while True:
+            found = await session.ask(GetReplacement(owner))
+            unknown = [one for one in found.holders if not one.key]
+            if found.phase or not unknown or (force and waiting.elapsed_s() >= QUIET_S):
+                return found
+            await waiting.pause(unknown)
+
+    return _run(target, work)
+
+
+def finish(target: Target, before: Replacement, approved: bytes, *, force: bool) -> Replacement:
+    """Begin the approved replacement, or continue the one in progress; the state at its end."""
+
+    async def work(session: Session, owner: bytes) -> Replacement:
+        await session.ask(ReplaceAuthority(approved, owner, force))
+        phase, running = None, set()
+        while True:
+            found = await session.ask(GetReplacement(owner))
+            is_over = found.generation > before.generation
+            if phase is not (now := Phase.STEADY if is_over else found.phase):
+                phase, waiting = now, _Waiting(_remedy(force=force or is_over))
+                say(_STEPS[phase])
+            behind = [one for one in found.holders if not one.is_current]
+            running |= {one.key for one in found.holders if one.is_current}
+            is_due = any(one.key in running or not force for one in behind)
+            patience_s = LAST_REPORTS_S if is_due else QUIET_S
+            if is_over and (not behind or waiting.elapsed_s() >= patience_s):
+                return found
+            await waiting.pause(behind)
+
+    return _run(target, work)
+
+
+def _remedy(*, force: bool) -> str:
+    if force:
+        return "does not respond"
+    return (
+        "does not respond: start its servers or a mount there, with release 0.3, or repeat this"
+        " command with --force"
+    )
+
+
+class _Waiting:
+    """Names each identity that delays a step, once."""
+
+    def __init__(self, remedy: str) -> None:
+        self._remedy = remedy
+        self._began_s = trio.current_time()
+        self._named: set[str] = set()
+
+    def elapsed_s(self) -> float:
+        return trio.current_time() - self._began_s
+
+    async def pause(self, holders: list[Holder]) -> None:
+        for name in map(describe, holders if self.elapsed_s() >= QUIET_S else ()):
+            if name not in self._named:
+                self._named.add(name)
+                say(f"  {name} {self._remedy}")
+        await trio.sleep(POLL_S)
+
+
+def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]]) -> Replacement:
+    """Run ``work`` with the key id of this command if it is an owner, and renew its identity."""
+
+    async def renewing(session: Session) -> Replacement:
+        owner = _owner_key(target)
+        outcome: Replacement | TideError
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(session.network.keep_renewed, target.metaserver_addresses())
+            try:
+                outcome = await work(session, owner)
+            except TideError as error:
+                outcome = error  # raised outside of the nursery, it is not in an exception group
+            nursery.cancel_scope.cancel()
+        if isinstance(outcome, TideError):
+            raise explained(outcome)
+        return outcome
+
+    try:
+        return ask(target, renewing)
+    except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise
+
+
+def _owner_key(target: Target) -> bytes:
+    directory = target.way.identity
+    if directory is None:
+        found = filter(None, map(Keyring(own_folder()).find, target.addresses))
+        directory = next((Path(one.certificate).parent for one in found), None)
+    if directory is None or not directory.exists():
+        return b""
+    own = IdentityFiles(directory, directory).read().own()
+    return own.key if own.speaker.number == OWNER else b""

@@ -1,0 +1,99 @@
+"""``tidefs access replace-authority`` and ``readmit``."""
+
+import re
+import sys
+
+import click
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
+from ..admin.authority_replacement import describe, explained, finish, survey
+from ..admin.letting_in import ask, check_closed
+from ..admin.target import Target
+from ..console import count, on_one_line, table
+from ..exits import Exit, Failure
+
+_CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")
+
+
+@click.command("replace-authority")
+@click.argument("source", metavar="SOURCE")
+@click.option("--force", is_flag=True, help="Do not wait for machines that are offline.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def replace_authority(source: str, force: bool, yes: bool) -> None:
+    """Replace the certificate authority, so that its old key becomes worthless.
+
+    Run it on a machine with a metaserver, after another such machine was retired. Servers and
+    mounts renew their certificates while they run. The command waits for machines that are offline;
+    if it is interrupted, the cluster continues, and repeating it shows the progress.
+    """
+    target = Target(source)
+    check_closed(target)
+    found = survey(target, force=force)
+    approved = b""
+    if not found.phase:
+        _show(found)
+        _confirm(yes=yes)
+        approved = found.digest
+    done = finish(target, found, approved, force=force)
+    behind = [one for one in done.holders if not one.is_current]
+    renewed = count(len(done.holders) - len(behind), "identity is", "identities are")
+    click.echo(f"the authority is replaced, and its old key is refused; {renewed} renewed")
+    for one in behind:
+        remedy = (
+            "renews itself when it connects with release 0.3"
+            if one.key
+            else "is refused, and then shows a `tidefs access readmit` command"
+        )
+        click.echo(f"{describe(one)} missed the replacement: it {remedy}")
+    click.echo("create a new backup: older ones contain the old authority")
+
+
+def _show(found: Replacement) -> None:
+    rows = [["MACHINE", "IDENTITY", "KEY", "KEY KNOWN BY"]]
+    for one in found.holders:
+        identity = f"{one.role} {one.number:016x}"
+        origin = on_one_line(one.origin) or "unknown: not renewed"
+        rows.append([on_one_line(one.machine), identity, one.key.hex() or "-", origin])
+    click.echo("\n".join(table(rows)))
+    click.echo("only these identities keep their access: check that you trust each of them")
+    if found.tokens:
+        click.echo(f"unused tokens are revoked: {', '.join(found.tokens)}")
+    for name in found.demoted:
+        click.echo(
+            f"{name} loses its metaserver, which is not a member, but keeps its other access;"
+            " if the machine is retired, run `tidefs access remove` first"
+        )
+
+
+def _confirm(*, yes: bool) -> None:
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise Failure(Exit.USAGE, "nothing was changed: confirm in a terminal, or add --yes")
+    if not click.confirm("Replace the authority?", err=True):
+        raise Failure(Exit.WRONG, "nothing was changed")
+
+
+@click.command("readmit")
+@click.argument("source", metavar="SOURCE")
+@click.argument("code", metavar="CODE")
+def readmit(source: str, code: str) -> None:
+    """Accept the key of a machine that missed the replacement of the authority.
+
+    CODE is in the error message or the log on that machine. Take it only from there: whoever has
+    the key gets that machine's access. The machine then renews its certificate by itself.
+    """
+    parts = _CODE.fullmatch(code.strip())
+    if parts is None:
+        raise Failure(Exit.USAGE, f"{code!r} is not a code: copy it from the refused machine")
+    target = Target(source)
+    check_closed(target)
+    request = Readmit(parts[1], int(parts[2], 16), bytes.fromhex(parts[3]))
+    try:
+        ask(target, lambda session: session.ask(request))
+    except TideError as error:
+        if error.code in (Code.NO_ENTRY, Code.INVALID):
+            raise Failure(Exit.WRONG, error.detail) from None
+        raise explained(error) from None
+    click.echo(f"the key is recorded: the {request.role} renews its certificate when it connects")

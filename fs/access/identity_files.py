@@ -1,0 +1,156 @@
+"""The files of one identity, which several processes may read and renew at the same time.
+
+::
+
+    key.pem           never changed by a renewal
+    certificate.pem
+    authority.pem     the trusted authorities, oldest first; may be in another directory
+    pins              beside it: the fingerprint of an authority, then ``Standing.pins``, in hex
+
+Each file is replaced atomically. Every mixture of old and new files is a valid identity, or one
+that the next renewal completes.
+"""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from ..errors import Code, TideError
+from ..messages.authority import Renew, Renewal
+from ..tls.certificates import Authority, fingerprint
+from ..tls.network import NEW_IDENTITY, Credentials
+from ..tls.signatures import certificates_in, sign
+from .authority_files import AUTHORITY, AUTHORITY_KEY
+from .trust import Standing, stage_statement
+
+CERTIFICATE, KEY, PINS = "certificate.pem", "key.pem", "pins"
+COMMAND_IDENTITIES = "command-identities"
+"""Beside the authority of a cluster directory: the directories of the identities that its servers
+renew for commands and mounts, separated by NUL."""
+
+
+class IdentityFiles(NamedTuple):
+    """``directory`` has the key and the certificate, ``access`` the authorities. All methods raise
+    BAD_CONFIG for a file that cannot be used."""
+
+    directory: Path
+    access: Path
+
+    def read(self) -> Standing:
+        """The present content."""
+        with self._failures():
+            authorities = certificates_in((self.access / AUTHORITY).read_bytes())
+            if not authorities:  # without one, any server would be believed
+                raise ValueError(f"{AUTHORITY} has no certificate")
+            pinned, *pins = _optional(self.access / PINS).decode().split() or [""]
+            applies = pinned == fingerprint(authorities[0]).hex()
+            certificate = (self.directory / CERTIFICATE).read_bytes()
+            standing = Standing(
+                certificate, authorities, [bytes.fromhex(one) for one in pins if applies]
+            )
+            standing.own()
+            return standing
+
+    def credentials(self, standing: Standing) -> Credentials:
+        """For TLS."""
+        authorities = b"".join(standing.authorities).decode()
+        return Credentials(
+            str(self.directory / CERTIFICATE), str(self.directory / KEY), authorities
+        )
+
+    def request(self, sponsor: "IdentityFiles | None" = None, *, wait: bool = False) -> Renew:
+        """The request that reports the present content."""
+        standing = self.read()
+        stage = standing.stage()
+        signer = sponsor or self
+        with signer._failures():
+            key = (signer.directory / KEY).read_bytes()
+            proof = sign(key, stage_statement(standing.certificate, stage))
+        vouching = b"" if sponsor is None else sponsor.read().certificate
+        return Renew(standing.certificate, stage, proof, vouching, wait)
+
+    def apply(self, renewal: Renewal) -> bool:
+        """Store what a reply changes, durably; whether it changes anything. Blocks."""
+        with self._failures(), _locked(self.access):
+            before = self.read()
+            after = before.after(renewal)
+            if after.pins and after.pins != before.pins:
+                lines = [fingerprint(after.authorities[0]), *after.pins]
+                _replace(self.access / PINS, "".join(f"{one.hex()}\n" for one in lines).encode())
+            if after.authorities != before.authorities:
+                _replace(self.access / AUTHORITY, b"".join(after.authorities))
+            if after.certificate != before.certificate:
+                _replace(self.directory / CERTIFICATE, after.certificate)
+            return after != before
+
+    def update_authority_key(self, authority: Authority) -> None:
+        """Replace the copy of the authority's key, if there is one. Blocks."""
+        with self._failures(), _locked(self.access):
+            is_outdated = _optional(self.access / AUTHORITY_KEY) not in (b"", authority.key)
+            if is_outdated and self.read().authorities == [authority.certificate]:
+                _replace(self.access / AUTHORITY_KEY, authority.key)
+
+    def command_identities(self) -> "list[IdentityFiles]":
+        """The other identities of the cluster directory that exist."""
+        with self._failures():
+            listed = _optional(self.access / COMMAND_IDENTITIES).split(b"\0")
+            found = [self.access / os.fsdecode(one) for one in listed if one]
+            return [IdentityFiles(one, one) for one in found if (one / CERTIFICATE).exists()]
+
+    @contextmanager
+    def _failures(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise TideError(
+                Code.BAD_CONFIG, f"{error.filename or self.directory}: {error.strerror}"
+            ) from None
+        except (ValueError, TideError) as error:
+            if isinstance(error, TideError) and error.code is not Code.INVALID:
+                raise
+            raise TideError(
+                Code.BAD_CONFIG,
+                f"the identity in {self.directory} cannot be used ({error}); {NEW_IDENTITY}",
+            ) from None
+
+
+def _optional(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return b""
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    with _opened(directory) as descriptor:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+
+
+@contextmanager
+def _opened(directory: Path) -> Iterator[int]:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _replace(path: Path, content: bytes) -> None:
+    """The steps of ``fs/ports/replace_file.py``. The file belongs to the owner of its directory,
+    even if root renews it."""
+    temporary = path.with_name(f"{path.name}.renewed")
+    temporary.unlink(missing_ok=True)
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        if os.geteuid() == 0:
+            os.fchown(file.fileno(), path.parent.stat().st_uid, -1)
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+    with _opened(path.parent) as descriptor:
+        os.fsync(descriptor)

@@ -1,0 +1,146 @@
+"""The TLS network of an identity whose files change while the process runs."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+
+import trio
+
+from ..errors import Code, TideError
+from ..log import Once
+from ..messages.authority import Renewal
+from ..messages.hello import METASERVER
+from ..ports import Ports
+from ..ports.network import Listener, Stream
+from ..tls.network import Credentials, TlsNetwork
+from ..tls.signatures import Presented, examine
+from ..tls.stream import TlsStream, UntrustedError
+from .identity_files import IdentityFiles
+from .one_request import ask_once
+
+CATCH_UP_TIMEOUT_S = 5.0
+CATCH_UP_PAUSE_S = 1.0
+"""Between two attempts at one address."""
+
+log = logging.getLogger(__name__)
+
+
+class IdentityNetwork:
+    """Reads the files before each connection. An identity that missed a replacement of the
+    authority is renewed by the first metaserver that it does not recognize."""
+
+    def __init__(self, ports: Ports, files: IdentityFiles, refusal: bytes = b"") -> None:
+        """``ports``: without TLS. ``refusal``: see ``TlsNetwork``. BAD_CONFIG."""
+        self.files = files
+        self.admits: Callable[[Presented], bool] = lambda other: True
+        """A further condition for connections."""
+        self.metaservers: dict[str, None] = {}
+        """The addresses at which this process has reached a metaserver."""
+        self._ports = ports
+        self._standing = files.read()
+        self._is_outdated = self._standing.is_outdated()
+        self._tls = TlsNetwork(
+            ports.network, files.credentials(self._standing), refusal, self._admits
+        )
+        self._failures: dict[str, tuple[float, TideError | None]] = {}
+        self._once = Once(log)
+
+    def _admits(self, other: Presented) -> bool:
+        return self._standing.admits(other) and self.admits(other)
+
+    async def connect(self, address: str) -> Stream:
+        if not address.startswith("tcp:"):
+            return await self._tls.connect(address)
+        stream = await self._connect_secure(address)
+        if stream.speaker is not None and stream.speaker.role == METASERVER:
+            self.metaservers[address] = None
+        return stream
+
+    async def _connect_secure(self, address: str) -> Stream:
+        self.reload()
+        try:
+            stream = await self._tls.connect(address)
+        except UntrustedError:
+            if not await self._catch_up(address):
+                raise
+        else:
+            if not self._is_behind(stream):
+                return stream
+            stream.close()
+            await self._catch_up(address)
+        return await self._tls.connect(address)
+
+    def _is_behind(self, stream: Stream) -> bool:
+        """Whether a metaserver has a certificate of the newest authority, and this identity has
+        none. TLS 1.3 reports a refusal only after the handshake (RFC 8446, section 4.4.2.4)."""
+        if not self._is_outdated or not isinstance(stream, TlsStream):
+            return False
+        server = examine(stream.certificate(), self._standing.authorities[-1:])
+        return server.speaker.role == METASERVER and bool(server.issuer)
+
+    async def listen(self, address: str) -> Listener:
+        return await self._tls.listen(address)
+
+    def reload(self) -> None:
+        """Use the present files, and close the connections that they do not allow."""
+        try:
+            standing = self.files.read()
+            if standing == self._standing:
+                return
+            self._tls.use(self.files.credentials(standing))
+        except TideError as error:
+            self._once.warn("reload", "the identity in memory stays in use: %s", error.detail)
+            return
+        self._standing, self._is_outdated = standing, standing.is_outdated()
+        self.review()
+
+    def review(self) -> None:
+        """Close the connections that are not allowed any more."""
+        self._tls.review()
+
+    async def apply(self, renewal: Renewal) -> bool:
+        """Store and use a reply; whether it changed the files."""
+        changed = await trio.to_thread.run_sync(self.files.apply, renewal)
+        if changed:
+            phase = renewal.trust.phase.name.lower()
+            log.info("the identity in %s is updated to phase %s", self.files.directory, phase)
+        self.reload()
+        return changed
+
+    async def _catch_up(self, address: str) -> bool:
+        """Whether the identity was renewed. TideError: the cluster refuses that, or the files
+        cannot be written.
+
+        The server cannot be verified, but its reply is signed. The shield lets the renewal outlast
+        the short timeouts of a search for the leader."""
+        failed_s, failure = self._failures.get(address, (-math.inf, None))
+        if trio.current_time() - failed_s >= CATCH_UP_PAUSE_S:
+            before, failure = self._standing, None
+            with trio.move_on_after(CATCH_UP_TIMEOUT_S) as scope:
+                scope.shield = True
+                failure = await self.renew_anonymously(address)
+            if self._standing != before:
+                return True
+            self._failures[address] = trio.current_time(), failure
+        if failure is not None:
+            raise TideError(failure.code, failure.detail)
+        return False
+
+    async def renew_anonymously(self, address: str) -> TideError | None:
+        """Ask without showing the certificate in TLS. Returns a refusal that needs attention."""
+        # The old key alone must not introduce a successor once the real servers are known.
+        pins = self._standing.pins if len(self._standing.authorities) == 1 else []
+        anonymous = TlsNetwork(
+            self._ports.network,
+            Credentials("", "", ""),
+            admits=lambda server: not pins or server.key in pins,
+        )
+        try:
+            await self.apply(await ask_once(self._ports, anonymous, address, self.files.request()))
+        except TideError as error:
+            if error.code in (Code.ACCESS_DENIED, Code.NO_ENTRY, Code.BAD_CONFIG):
+                return TideError(Code.ACCESS_DENIED, error.detail)
+            log.debug("no renewal by %s: %s", address, error)
+        return None

@@ -1,0 +1,44 @@
+"""Requests to a metaserver on a connection of their own."""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import trio
+
+from ..errors import TideError
+from ..messages.base import Message, Request
+from ..messages.hello import ANY_CLUSTER, CLIENT, METASERVER
+from ..ports import Ports
+from ..ports.network import Network
+from ..rpc.handshake import Identity
+from ..rpc.peer import Peer, connect, no_requests
+
+R = TypeVar("R", bound=Message)
+T = TypeVar("T")
+
+ANONYMOUS = Identity(ANY_CLUSTER, CLIENT, 0)
+
+
+async def ask_once(ports: Ports, network: Network, address: str, request: Request[R]) -> R:
+    """The reply to one request of a client."""
+    own = ports._replace(network=network)
+    return await with_peer(own, ANONYMOUS, address, lambda peer: peer.call(request))
+
+
+async def with_peer(
+    ports: Ports, identity: Identity, address: str, work: Callable[[Peer], Awaitable[T]]
+) -> T:
+    """Connect, run ``work``, and close the connection."""
+    outcome: T | TideError
+    async with trio.open_nursery() as nursery:
+        try:
+            peer = await connect(
+                ports, address, identity.hello(), no_requests, nursery, expected_role=METASERVER
+            )
+            outcome = await work(peer)
+        except TideError as error:
+            outcome = error  # raised outside of the nursery, it is not in an exception group
+        nursery.cancel_scope.cancel()
+    if isinstance(outcome, TideError):
+        raise outcome
+    return outcome

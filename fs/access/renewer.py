@@ -1,0 +1,125 @@
+"""The task that keeps the identity of a server or a mount up to date with the cluster."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from ..errors import Code, TideError
+from ..limits import CALL_TIMEOUT_MS, RENEW_WAIT_MS
+from ..log import Once
+from ..messages.access import OWNER
+from ..messages.authority import Renew, Renewal
+from ..messages.hello import CLIENT, METASERVER
+from ..messages.raft import GetMember
+from ..ports import Ports
+from ..rpc.handshake import Identity
+from ..rpc.peer import Peer
+from .identity_files import IdentityFiles
+from .identity_network import IdentityNetwork
+from .one_request import with_peer
+
+PAUSE_S = 0.1
+"""Between two reports, so that a disagreement cannot become a busy loop."""
+RETRY_FIRST_S, RETRY_MAX_S = 0.25, 5.0
+_NEEDS_ATTENTION = (Code.ACCESS_DENIED, Code.BAD_CONFIG, Code.WRONG_CLUSTER)
+
+Ask = Callable[[Renew], Awaitable[Renewal]]
+
+log = logging.getLogger(__name__)
+
+
+class Renewer:
+    """That of one process. A server also renews the command identities of its directory."""
+
+    def __init__(self, network: IdentityNetwork) -> None:
+        self._network = network
+        self._retry_s = RETRY_FIRST_S
+        self._once = Once(log)
+
+    async def run_with(self, ask: Ask) -> None:
+        """For a metaserver, which answers itself. For ever."""
+        while True:
+            try:
+                await self._follow(ask)
+            except TideError as error:
+                self._note(error)
+            await self._pause()
+
+    async def run(self, ports: Ports, addresses: Sequence[str]) -> None:
+        """Keep a request pending at any metaserver: one of ``addresses``, or one that they name.
+        For ever."""
+        learned: list[str] = []
+
+        async def follow(peer: Peer) -> None:
+            places = (await peer.call(GetMember())).configuration.places
+            if not places:
+                raise TideError(Code.UNAVAILABLE, f"{peer.name} is not a member yet")
+            learned[:] = [one for at in places for one in at.addresses if one.startswith("tcp:")]
+            timeout_ms = RENEW_WAIT_MS + CALL_TIMEOUT_MS
+            await self._follow(lambda request: peer.call(request, timeout_ms=timeout_ms))
+
+        while True:
+            unknown_method = False
+            for address in dict.fromkeys([*addresses, *self._network.metaservers, *learned]):
+                try:
+                    await with_peer(ports, self._identity(), address, follow)
+                except TideError as error:
+                    unknown_method |= error.code is Code.UNKNOWN_METHOD
+                    self._note(error)
+                    if error.code is Code.DISCONNECTED and address in self._network.metaservers:
+                        # A metaserver that refuses the certificate cannot say why.
+                        self._note(await self._network.renew_anonymously(address) or error)
+            if unknown_method:  # a metaserver of release 0.2
+                await trio.sleep(RENEW_WAIT_MS / 1000)
+            await self._pause()
+
+    def _identity(self) -> Identity:
+        own = self._network.files.read().own().speaker
+        return Identity(own.cluster, own.role, 0 if own.role == CLIENT else own.number)
+
+    async def _follow(self, ask: Ask) -> None:
+        """Report, apply the reply, and report again, until a TideError."""
+        files, wait = self._network.files, False
+        while True:
+            request = files.request(wait=wait)
+            self._network.reload()  # what is reported must be in force
+            await self._network.apply(await ask(request))
+            wait = await self._renew_command_identities(ask)
+            self._retry_s = RETRY_FIRST_S
+            await trio.sleep(PAUSE_S if wait else RETRY_MAX_S / 5)
+
+    async def _renew_command_identities(self, ask: Ask) -> bool:
+        """Whether none of them needs another attempt soon."""
+        files, is_done = self._network.files, True
+        role = files.read().own().speaker.role
+        for other in files.command_identities() if role != CLIENT else ():
+            try:
+                is_owner = other.read().own().speaker.number == OWNER
+                await _renew(other, files if is_owner and role == METASERVER else None, ask)
+            except TideError as error:
+                self._note(error, other)
+                is_done &= error.code in (Code.ACCESS_DENIED, Code.NO_ENTRY)
+        return is_done
+
+    def _note(self, error: TideError, files: IdentityFiles | None = None) -> None:
+        directory = (files or self._network.files).directory
+        if error.code in _NEEDS_ATTENTION:
+            what = f"{directory} {error.code.name}"
+            self._once.warn(what, "the identity in %s is not renewed: %s", directory, error.detail)
+        else:
+            log.debug("the identity in %s is not renewed: %s", directory, error)
+
+    async def _pause(self) -> None:
+        await trio.sleep(self._retry_s)
+        self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
+
+
+async def _renew(files: IdentityFiles, sponsor: IdentityFiles | None, ask: Ask) -> None:
+    request = files.request(sponsor)
+    await trio.to_thread.run_sync(files.apply, await ask(request))
+    report = files.request(sponsor)
+    if report.stage != request.stage:
+        await ask(report)

@@ -1,0 +1,137 @@
+"""Replacing the certificate authority, and renewing identities (method numbers 0x0c6.)."""
+
+from enum import IntEnum
+
+from .base import Done, Message, Request, method
+
+OWNER_ROLE = "owner"
+"""The role in the ``KeyRecord`` of an identity that has no access record: that of the directory in
+which the cluster was closed, or one from `tidefs access issue`."""
+KEY_ID_BYTES = 16
+
+
+class Phase(IntEnum):
+    """The steps of a replacement, in order. STEADY follows the last one."""
+
+    STEADY = 0
+    PINNING = 1
+    """A certificate of the old authority is accepted only with a recorded key. The new authority
+    does not exist yet, so its key cannot reach a forged metaserver."""
+    TRUSTING = 2
+    """Both authorities are trusted."""
+    REISSUING = 3
+    """Certificates of the new authority are issued and used."""
+
+
+class Succession(Message):
+    """The certificate of an authority, in PEM, and its predecessor's signature of it."""
+
+    certificate: bytes
+    signature: bytes
+
+
+class Trust(Message):
+    """What every process must accept. ``authorities``: their certificates in PEM, oldest first.
+    ``pins``: during a replacement, the key ids of all servers."""
+
+    phase: Phase
+    authorities: list[bytes]
+    pins: list[bytes]
+
+
+class Renewal(Message):
+    """``signature``: of ``trust``, by its newest authority. ``successions`` lead to that authority
+    from earlier ones. ``certificate``: the one to use from now on; empty: the present one."""
+
+    trust: Trust
+    signature: bytes
+    successions: list[Succession]
+    certificate: bytes
+
+
+@method(0x0C60)
+class Renew(Request[Renewal]):
+    """Report the state of an identity, and ask what it should be. Any metaserver answers, to
+    anybody: a certificate is of no use without its private key.
+
+    ``stage``: see ``fs/access/trust.py``. ``proof``: the signature of certificate and stage, by the
+    key of the certificate or of ``sponsor``: the certificate of a metaserver that vouches for the
+    owner identity in its directory.
+    ``wait``: if there is nothing to change, delay the reply until there is, for up to a minute.
+
+    ACCESS_DENIED: the key is not the recorded one. NO_ENTRY: the cluster has no such holder.
+    """
+
+    certificate: bytes
+    stage: bytes
+    proof: bytes
+    sponsor: bytes
+    wait: bool
+
+
+class KeyRecord(Message):
+    """The key of one identity, and the ``stage`` that its holder last reported.
+
+    ``number``: of the server or the access; for an owner that of its sponsor, or one derived from
+    the key. ``key``: the key id. ``origin``: how the key became known, in words.
+    """
+
+    role: str
+    number: int
+    key: bytes
+    stage: bytes = b""
+    origin: str = ""
+
+
+class Holder(Message):
+    """An identity that a replacement renews. ``key``: empty if none is recorded. ``is_current``: it
+    has completed the present phase."""
+
+    role: str
+    number: int
+    machine: str
+    key: bytes
+    origin: str
+    is_current: bool
+
+
+class Replacement(Message):
+    """``generation``: how many replacements were completed. ``tokens``: the machines with unused
+    tokens. ``demoted``: the machines whose metaserver is not a member. ``digest``: of all that an
+    administrator approves."""
+
+    phase: Phase
+    generation: int
+    holders: list[Holder]
+    tokens: list[str]
+    demoted: list[str]
+    digest: bytes
+
+
+@method(0x0C61)
+class GetReplacement(Request[Replacement]):
+    """The progress of a replacement, or what one would renew. ``owner``: the key id of the caller
+    if that is an owner."""
+
+    owner: bytes
+
+
+@method(0x0C62)
+class ReplaceAuthority(Request[Done]):
+    """Begin a replacement, unless one is in progress or ``approved`` is empty. ``approved``: a
+    ``Replacement.digest``; IN_USE if it is outdated. ``force``: wait only for a majority of the
+    metaservers."""
+
+    approved: bytes
+    owner: bytes
+    force: bool
+
+
+@method(0x0C63)
+class Readmit(Request[Done]):
+    """Record the key of an identity on the word of an administrator. NO_ENTRY: the cluster has no
+    such holder."""
+
+    role: str
+    number: int
+    key: bytes

@@ -1,0 +1,280 @@
+"""Answers ``Renew``: records the keys of identities, and issues certificates for recorded keys.
+
+Every member answers from its own state, so a member that missed a replacement can catch up while
+no leader exists. Only the leader records. A name in a certificate proves nothing, because a retired
+machine can sign any name with the old authority's key: only the recorded key counts.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.renewer import Renewer
+from ...fs.access.trust import (
+    issuer_in,
+    readmission_code,
+    stage_statement,
+    trust_statement,
+    wanted_stage,
+)
+from ...fs.errors import Code, TideError
+from ...fs.limits import RENEW_WAIT_MS
+from ...fs.log import Once
+from ...fs.messages.access import OWNER
+from ...fs.messages.authority import KEY_ID_BYTES, OWNER_ROLE, KeyRecord, Phase, Renew, Renewal
+from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
+from ...fs.ports.network import STRANGER, Speaker
+from ...fs.rpc.peer import Incoming
+from ...fs.tls.certificates import Authority, issue
+from ...fs.tls.signatures import Presented, examine, has_signed, sign
+from ..replication.driver import Driver
+from ..replication.peers.transport import Transport
+from ..state.entries import RecordKey
+from ..state.tables.key_records import Rotation
+from ..state.versions import AUTHORITY_REPLACEMENT
+from .holders import members_of, trust_in
+
+POLL_S = 0.25
+CERTIFICATE_MAX_BYTES = 4_096
+
+log = logging.getLogger(__name__)
+
+
+class _View(NamedTuple):
+    """The part of the state on which replies depend."""
+
+    authority: Authority
+    rotation: Rotation
+    has_records: bool
+
+
+class Renewals:
+    """That of one member. ``network``: its own; None if TLS is not its business."""
+
+    def __init__(
+        self, cluster: str, driver: Driver, transport: Transport, network: IdentityNetwork | None
+    ) -> None:
+        self._cluster = cluster
+        self._driver = driver
+        self._transport = transport
+        self._network = network
+        self._signed: tuple[_View, Renewal] | None = None
+        self._changed = trio.Event()
+        self._turn = trio.Lock()
+        self._once = Once(log)
+        if network is not None:
+            network.admits = self._admits
+
+    async def run(self) -> None:
+        """Wake pending requests after each change, and renew this member. For ever."""
+        async with trio.open_nursery() as nursery:
+            if self._network is not None:
+                nursery.start_soon(Renewer(self._network).run_with, self._renew_own)
+            while True:
+                await trio.sleep(POLL_S)
+                self._refresh()
+
+    def _refresh(self) -> tuple[_View, Renewal] | None:
+        """The present view and the common part of all replies; None: there is no authority."""
+        state = self._driver.state
+        authority = state.authority()
+        if authority is None:
+            return None
+        rotation = state.tables.key_records.rotation()
+        view = _View(Authority(*authority), rotation, state.totals.version >= AUTHORITY_REPLACEMENT)
+        if self._signed is None or self._signed[0] != view:
+            trust = trust_in(state, rotation)
+            signature = sign(rotation.next_key or view.authority.key, trust_statement(trust))
+            self._signed = view, Renewal(trust, signature, list(rotation.successions), b"")
+            if self._network is not None:
+                self._network.review()
+            self._changed.set()
+            self._changed = trio.Event()
+        return self._signed
+
+    def _admits(self, other: Presented) -> bool:
+        """During a replacement, a client of the old authority must have a recorded key. Servers
+        are checked against the pins in the files, which are in force before the state is."""
+        if self._signed is None or other.speaker.role != CLIENT:
+            return True
+        view = self._signed[0]
+        if view.rotation.phase is Phase.STEADY or other.issuer != view.authority.certificate:
+            return True
+        return bool(self._records_of(other))
+
+    def _records_of(self, holder: Presented) -> list[KeyRecord]:
+        """The records with the key of a certificate. An owner has one for each sponsor."""
+        records, speaker = self._driver.state.tables.key_records, holder.speaker
+        is_owner = _role_of(speaker) == OWNER_ROLE
+        found = records.of(OWNER_ROLE) if is_owner else [records.get(speaker.role, speaker.number)]
+        return [one for one in found if one is not None and one.key == holder.key]
+
+    # --- requests ----------------------------------------------------------------------------
+
+    async def answer(self, incoming: Incoming) -> None:
+        """Answer a ``Renew``."""
+        request, peer = incoming.request, incoming.peer
+        assert isinstance(request, Renew)
+        if peer.speaker is STRANGER:
+            request = replace(request, wait=False)
+        is_forwarded = peer.remote.role == METASERVER
+        origin = peer.name.rpartition(" ")[2].removeprefix("tcp:").rpartition(":")[0]
+        if is_forwarded or peer.speaker is None:
+            origin = ""
+        incoming.reply(await self._renew(request, origin, may_forward=not is_forwarded))
+
+    async def _renew_own(self, request: Renew) -> Renewal:
+        assert self._network is not None
+        signed = self._refresh()
+        if signed is not None and signed[0].rotation.generation:
+            update = self._network.files.update_authority_key
+            await trio.to_thread.run_sync(update, signed[0].authority)
+        return await self._renew(request, "", may_forward=True)
+
+    async def _renew(self, request: Renew, origin: str, *, may_forward: bool) -> Renewal:
+        async with self._turn:  # a change wakes all machines: one signature per turn of the loop
+            await trio.lowlevel.checkpoint()
+            signed, changed = self._refresh(), self._changed
+            if signed is None:
+                raise TideError(Code.UNAVAILABLE, "this metaserver has no authority yet")
+            view, reply = signed
+            holder = self._verified(request, view)
+            entries = self._entries(request, holder, view, origin)
+            if holder.issuer != issuer_in(reply.trust):
+                reply = replace(reply, certificate=self._issue(holder, view))
+        is_current = request.stage == wanted_stage(reply.trust)
+        try:
+            await self._record(request, entries, may_forward=may_forward)
+        except TideError as error:
+            if is_current or not self._records_of(holder):
+                raise
+            log.debug("a stage is not recorded: %s", error)  # the holder reports the next one
+        if not request.wait or not is_current:
+            return reply
+        await self._driver.confirm()  # nobody should wait at a member that is cut off or removed
+        with trio.move_on_after(RENEW_WAIT_MS / 1000):
+            await changed.wait()
+        return await self._renew(replace(request, wait=False), origin, may_forward=may_forward)
+
+    async def _record(self, request: Renew, entries: list[RecordKey], *, may_forward: bool) -> None:
+        if self._driver.leads():
+            for entry in entries:
+                await self._driver.perform(entry)
+        elif entries:
+            leader = self._transport.peer(self._driver.core.leader) if may_forward else None
+            if leader is None:
+                raise TideError(Code.UNAVAILABLE, "no metaserver leads at the moment: try again")
+            await leader.call(replace(request, wait=False))
+
+    def _verified(self, request: Renew, view: _View) -> Presented:
+        """The certificate in a request, whose holder belongs to the cluster and has signed."""
+        longest = max(len(request.certificate), len(request.sponsor))
+        if longest > CERTIFICATE_MAX_BYTES or len(request.stage) != KEY_ID_BYTES:
+            raise TideError(Code.INVALID, "that is not the report of an identity")
+        successor = [one.certificate for one in view.rotation.successions[-1:]]
+        holder = examine(request.certificate, [*successor, view.authority.certificate])
+        if holder.speaker.cluster != self._cluster:
+            raise TideError(Code.WRONG_CLUSTER, "that is an identity of another cluster")
+        statement = stage_statement(request.certificate, request.stage)
+        if not has_signed(request.sponsor or request.certificate, statement, request.proof):
+            raise TideError(Code.INVALID, "the report is not signed with the key of its identity")
+        if not self._belongs(holder.speaker):
+            raise TideError(
+                Code.NO_ENTRY,
+                f"this {holder.speaker.role} has no access to the cluster any more, or not yet:"
+                " `tidefs access add` or `tidefs invite` gives a new token",
+            )
+        return holder
+
+    def _belongs(self, speaker: Speaker) -> bool:
+        """Whether the state has a holder of this name."""
+        state = self._driver.state
+        if speaker.role == CLIENT:
+            access = state.access(speaker.number)
+            return speaker.number == OWNER or (access is not None and not access.token)
+        if speaker.machine:
+            access = state.access(speaker.machine)
+            if access is None or (speaker.role, speaker.number) not in access.servers:
+                return False
+            if speaker.role == CHUNKSERVER:
+                return True
+        if speaker.role == METASERVER:
+            return speaker.number in members_of(self._driver.core.configuration)
+        return any((one.role, one.server) == speaker[1:3] for one in state.servers())
+
+    def _entries(
+        self, request: Renew, holder: Presented, view: _View, origin: str
+    ) -> list[RecordKey]:
+        """What a report changes in the state. ACCESS_DENIED: its key is not accepted."""
+        speaker, role = holder.speaker, _role_of(holder.speaker)
+        is_open = (
+            view.rotation.phase is Phase.STEADY and holder.issuer == view.authority.certificate
+        )
+        if not view.has_records and is_open:
+            return []
+        records = self._records_of(holder)
+        entries = [
+            RecordKey(replace(one, stage=request.stage), is_vouched=False)
+            for one in records
+            if one.stage != request.stage
+        ]
+        if request.sponsor:
+            sponsor = self._sponsor(request, holder)
+            if all(one.number != sponsor for one in records):
+                record = KeyRecord(role, sponsor, holder.key, request.stage, "its metaserver")
+                entries.append(
+                    RecordKey(record, is_vouched=view.rotation.phase is not Phase.STEADY)
+                )
+            return entries
+        if records or (is_open and role == OWNER_ROLE):
+            return entries
+        if is_open and self._may_learn(speaker):
+            source = f"first use, from {origin}" if origin else "first use"
+            record = KeyRecord(role, speaker.number, holder.key, request.stage, source)
+            return [RecordKey(record, is_vouched=False)]
+        code = readmission_code(role, speaker.number, holder.key)
+        self._once.warn(code, "refused to renew %s %016x: unknown key", role, speaker.number)
+        why = "has another key for it" if is_open else "has replaced its certificate authority"
+        raise TideError(
+            Code.ACCESS_DENIED,
+            f"the cluster does not know the key of this {role}, and {why}. On a machine with a"
+            f" metaserver, run `tidefs access readmit SOURCE {code}`",
+        )
+
+    def _may_learn(self, speaker: Speaker) -> bool:
+        """A key that was recorded for a token is never replaced by use. Other servers get a new
+        key whenever their identity is issued again."""
+        state = self._driver.state
+        if state.tables.key_records.get(speaker.role, speaker.number) is None:
+            return True
+        return speaker.role != CLIENT and not any(
+            speaker[1:3] in access.servers for access in state.accesses()
+        )
+
+    def _sponsor(self, request: Renew, holder: Presented) -> int:
+        """The member that vouches for the owner identity in its directory."""
+        sponsor = examine(request.sponsor, [])
+        is_member = sponsor.speaker.role == METASERVER and self._belongs(sponsor.speaker)
+        if _role_of(holder.speaker) != OWNER_ROLE or not is_member or not self._records_of(sponsor):
+            raise TideError(Code.UNAVAILABLE, "the key of the sponsor is not recorded")
+        return sponsor.speaker.number
+
+    def _issue(self, holder: Presented, view: _View) -> bytes:
+        authority, rotation, speaker = view.authority, view.rotation, holder.speaker
+        if rotation.phase is Phase.REISSUING:
+            authority = Authority(rotation.successions[-1].certificate, rotation.next_key)
+        if speaker.role != CLIENT and not speaker.machine:
+            for access in self._driver.state.accesses():
+                if speaker[1:3] in access.servers:  # it would outlive the access of its machine
+                    raise TideError(Code.INVALID, f"that server belongs to {access.name}")
+        return issue(authority, speaker, holder.public_key)
+
+
+def _role_of(speaker: Speaker) -> str:
+    """The role in a ``KeyRecord``."""
+    return OWNER_ROLE if (speaker.role, speaker.number) == (CLIENT, OWNER) else speaker.role

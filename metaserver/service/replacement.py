@@ -1,0 +1,169 @@
+"""The leader's part of replacing the certificate authority: it begins on request, and advances when
+all holders have completed a phase. The progress is in the state, so any leader continues it."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from ...fs.access.trust import succession_statement
+from ...fs.errors import Code, TideError
+from ...fs.messages.authority import (
+    KEY_ID_BYTES,
+    OWNER_ROLE,
+    GetReplacement,
+    KeyRecord,
+    Phase,
+    Readmit,
+    ReplaceAuthority,
+    Replacement,
+)
+from ...fs.messages.base import Done
+from ...fs.messages.hello import METASERVER
+from ...fs.ports.clock import Clock
+from ...fs.rpc.peer import Incoming
+from ...fs.tls.certificates import new_authority
+from ...fs.tls.signatures import sign
+from ..config import MetaserverConfig
+from ..replication.driver import Driver
+from ..replication.peers.transport import Transport
+from ..state.entries import AdvanceReplacement, BeginReplacement, ForceReplacement, RecordKey
+from ..state.operations.authority import check_replaceable
+from .holders import machines_of, members_of, owner_number, replacement_in
+
+POLL_S = 0.5
+FORCED_PHASE_S = 5.0
+"""How long a forced replacement waits in each phase, so that running machines keep up."""
+
+log = logging.getLogger(__name__)
+
+
+class AuthorityReplacement:
+    """That of one member; it acts only while the member leads."""
+
+    def __init__(
+        self, config: MetaserverConfig, driver: Driver, transport: Transport, clock: Clock
+    ) -> None:
+        self._cluster = config.cluster
+        self._server = config.server
+        self._driver = driver
+        self._transport = transport
+        self._clock = clock
+
+    # --- requests ----------------------------------------------------------------------------
+
+    async def report(self, incoming: Incoming) -> None:
+        """Answer a ``GetReplacement``."""
+        assert isinstance(incoming.request, GetReplacement)
+        incoming.reply(await self._confirmed(incoming.request.owner))
+
+    async def begin(self, incoming: Incoming) -> None:
+        """Answer a ``ReplaceAuthority``."""
+        request = incoming.request
+        assert isinstance(request, ReplaceAuthority)
+        found = await self._confirmed(request.owner)
+        if found.phase is Phase.STEADY and request.approved:
+            await self._begin(request, found)
+        elif found.phase is not Phase.STEADY and request.force:
+            await self._driver.perform(ForceReplacement())
+        incoming.reply(Done())
+
+    async def _begin(self, request: ReplaceAuthority, found: Replacement) -> None:
+        if request.approved != found.digest:
+            raise TideError(
+                Code.IN_USE, "the machines or their keys have changed meanwhile: repeat the command"
+            )
+        known = [one for one in found.holders if one.key]
+        if not self._is_majority({one.number for one in known if one.role == METASERVER}):
+            raise TideError(
+                Code.IN_USE, "the keys of most metaservers are not recorded yet: repeat the command"
+            )
+        records = [KeyRecord(one.role, one.number, one.key, b"", one.origin) for one in known]
+        members = members_of(self._driver.core.configuration)
+        await self._driver.perform(BeginReplacement(records, members, request.force))
+        log.info("replacing the certificate authority, for %d identities", len(records))
+
+    async def readmit(self, incoming: Incoming) -> None:
+        """Answer a ``Readmit``."""
+        request = incoming.request
+        assert isinstance(request, Readmit)
+        role, number = request.role, request.number
+        found = await self._confirmed(b"")
+        holders, is_replacing = found.holders, found.phase is not Phase.STEADY
+        own = (one for one in holders if (one.role, one.number) == (METASERVER, self._server))
+        is_checked = not incoming.peer.closed and any(one.is_current for one in own)
+        if is_replacing and incoming.peer.speaker is not None and not is_checked:
+            # Connections with forged certificates may not be closed yet.
+            raise TideError(Code.UNAVAILABLE, "a phase of the replacement has just begun")
+        if role == OWNER_ROLE:
+            number = owner_number(request.key)
+        elif not any((one.role, one.number) == (role, number) for one in holders):
+            raise TideError(
+                Code.NO_ENTRY, "that machine or server does not belong to the cluster any more"
+            )
+        record = KeyRecord(role, number, request.key, b"", "readmitted")
+        await self._driver.perform(RecordKey(record, is_vouched=is_replacing))
+        incoming.reply(Done())
+
+    async def _confirmed(self, owner: bytes) -> Replacement:
+        if len(owner) not in (0, KEY_ID_BYTES):
+            raise TideError(Code.INVALID, "that is not the key id of an identity")
+        await self._driver.confirm()
+        if not self._driver.leads():
+            raise TideError(Code.NOT_LEADER, "another metaserver leads")
+        check_replaceable(self._driver.state.tables)
+        return self._progress(owner)
+
+    def _progress(self, owner: bytes = b"") -> Replacement:
+        now_s = self._clock.wall_ns() // 10**9
+        return replacement_in(self._driver.state, self._driver.core.configuration, now_s, owner)
+
+    # --- phases ------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Advance a replacement whenever this member leads. For ever."""
+        seen, since_s = None, 0.0
+        while True:
+            await self._driver.wait_leading()
+            await trio.sleep(POLL_S)
+            rotation = self._driver.state.tables.key_records.rotation()
+            if rotation.phase is Phase.STEADY or not self._driver.leads():
+                continue
+            if seen != (step := (self._driver.term, rotation.generation, rotation.phase)):
+                seen, since_s = step, trio.current_time()
+            is_overdue = rotation.is_forced and trio.current_time() - since_s >= FORCED_PHASE_S
+            try:
+                await self._advance(is_overdue=is_overdue)
+            except TideError as error:
+                log.warning("the replacement of the authority is delayed: %s", error)
+
+    async def _advance(self, *, is_overdue: bool) -> None:
+        found = self._progress()
+        # A member counts only if its recorded key also answers at its address.
+        reached = {self._server, *self._transport.connected()}
+        behind = [
+            one
+            for one in found.holders
+            if not one.is_current or (one.role == METASERVER and one.number not in reached)
+        ]
+        ready = reached - {one.number for one in behind if one.role == METASERVER}
+        if behind and not (is_overdue and self._is_majority(ready)):
+            return
+        await self._driver.perform(self._next(found))
+        without = f" without {machines_of(behind)}" if behind else ""
+        log.info("replacing the authority: %s is complete%s", found.phase.name.lower(), without)
+
+    def _next(self, found: Replacement) -> AdvanceReplacement:
+        if found.phase is not Phase.PINNING:
+            return AdvanceReplacement(found.phase, b"", b"", b"")
+        old = self._driver.state.authority()
+        assert old is not None
+        # OpenSSL looks an issuer up by name (X509_STORE_CTX_get1_issuer), so the names must differ.
+        new = new_authority(f"{found.digest[:4].hex()} {self._cluster}")
+        signature = sign(old[1], succession_statement(new.certificate))
+        return AdvanceReplacement(found.phase, new.certificate, new.key, signature)
+
+    def _is_majority(self, servers: set[int]) -> bool:
+        voters = self._driver.core.configuration.voters
+        return 2 * len(servers.intersection(voters)) > len(voters)
