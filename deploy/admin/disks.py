@@ -20,10 +20,12 @@ from ...fs.messages.disks import (
     DiskStatus,
     ListDisks,
 )
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.meta import GetStatus
 from ...fs.process.quantities import format_size
 from ..console import count, say
 from ..exits import Exit, Failure
-from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, ask, find, name_of, names_in
+from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, ask, find, name_of
 from .rpc_client import RpcClient, run_with_client
 from .target import Target
 
@@ -50,9 +52,10 @@ class DiskReport(msgspec.Struct):
 
 def reports(target: Target) -> list[DiskReport]:
     """All disks. A chunkserver whose disks are not known has one entry, without a path."""
-    names, found = names_in(target), []
+    target.learn_servers(ask(target, GetStatus()))
+    names, found = target.servers(CHUNKSERVER), []
     for server in ask(target, ListDisks()).servers:
-        owner = names.get(server.server, ""), server_name(ServerId(server.server)), server.host
+        owner = names.label(server.server), server_name(ServerId(server.server)), server.host
         silence = server.error if server.up else "is down"
         for disk in server.disks or [DiskStatus("", "", UNKNOWN, "", 0, 0, 0, 0)]:
             state, cause = disk.state, disk.cause

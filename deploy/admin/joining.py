@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from ...fs.access.keyring import Keyring, own_folder
-from ...fs.access.tokens import Token, enrol, parse_token
+from ...fs.access.tokens import Token, enrol, identify, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
 from ...fs.messages.hello import METASERVER
@@ -80,7 +80,9 @@ def renew_identities(
         raise Failure(Exit.USAGE, f"this token is not for the servers in {cluster.folder}")
     own = access.take_over(cluster.folder, enrolled.cluster)
     for member in members:
-        identity = trio.run(identify, _ports(), own, addresses, member.role)
+        identity = trio.run(
+            identify, access.real_ports(), own, addresses, member.role, member.server
+        )
         access.keep_identity(cluster.member_folder(member), *identity)
 
 

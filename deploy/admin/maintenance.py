@@ -4,17 +4,19 @@ from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.maintenance import (
     ListMaintenance,
     ServerWindow,
     StartMaintenance,
     StopMaintenance,
 )
+from ...fs.messages.places import ServerPlace
 from ..console import on_one_line, say
 from ..exits import Exit, Failure
 from .chunkserver_view import ask
 from .membership import transfer_leadership
-from .target import ID_PREFIX_MIN, Target
+from .target import Target
 
 TRANSFER_TIMEOUT_MS = 30_000
 
@@ -73,23 +75,16 @@ def _find(target: Target, servers: list[ServerWindow], words: Sequence[str]) -> 
 
 
 def _matches(target: Target, servers: list[ServerWindow], word: str) -> list[ServerWindow]:
-    """A name in the cluster directory takes precedence over a host, and a host over an id."""
-    named = [one for one in servers if local_name(target, one) == word]
-    hosted = [one for one in servers if word in (one.host, *_address_hosts(one))]
-    if word and (named or hosted):
-        return named or hosted
-    by_id = [
-        one
-        for one in servers
-        if len(word) >= ID_PREFIX_MIN and server_name(ServerId(one.server)).startswith(word.lower())
-    ]
-    if len(by_id) == 1:
-        return by_id
+    """All servers on a host, or the one server with a name or id."""
+    matching: list[ServerWindow] = []
+    for role in (METASERVER, CHUNKSERVER):
+        of_role = {one.server: one for one in servers if one.role == role}
+        names = target.servers(role)
+        names.learn(ServerPlace(one.server, one.host, one.addresses) for one in of_role.values())
+        matching += [of_role[one] for one in names.matching(word, [*of_role]) if one in of_role]
+    by_id = [one for one in matching if server_name(ServerId(one.server)).startswith(word.lower())]
+    if matching and len(by_id) < 2:
+        return matching
     why = "is the beginning of several ids" if by_id else "is no host or server of this cluster"
     known = ", ".join(title(target, one) for one in servers)
     raise Failure(Exit.USAGE, f"{word!r} {why}; the servers are: {known}")
-
-
-def _address_hosts(one: ServerWindow) -> list[str]:
-    tcp = [address.removeprefix("tcp:") for address in one.addresses if address.startswith("tcp:")]
-    return [address.rpartition(":")[0].strip("[]") for address in tcp]

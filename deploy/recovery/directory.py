@@ -3,12 +3,10 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-import trio
 from msgspec.structs import replace
 
-from ...chunkserver.leader_fence import load_term_fence
+from ...chunkserver.disks.server_files import TERM
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.ports.disk_real import RealDisk
 from ...metaserver.storage import fence_mark
 from ..console import say
 from ..local_cluster import data_folders
@@ -36,8 +34,8 @@ def has_data(cluster: Cluster, member: Member) -> bool:
 
 def chunkserver_term(cluster: Cluster) -> int:
     """The highest term that the chunkservers of this directory have seen."""
-    disks = [RealDisk(str(data_of(cluster, one))) for one in cluster.file.of(CHUNKSERVER)]
-    return max((trio.run(load_term_fence, disk).term for disk in disks), default=0)
+    paths = [data_of(cluster, one) / TERM for one in cluster.file.of(CHUNKSERVER)]
+    return max((int(path.read_text()) for path in paths if path.exists()), default=0)
 
 
 def with_sole_metaserver(cluster: Cluster, member: Member) -> ClusterFile:
