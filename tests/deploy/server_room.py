@@ -1,13 +1,16 @@
 """Machines that can lose power and disks: network namespaces with ext4 file systems."""
 
 import fcntl
+import logging
 import os
 import re
+import shutil
 import signal
 import struct
 import subprocess
 from contextlib import suppress
 
+from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.namespaces import run
 from tidefs.tests.waiting import wait_until
@@ -17,6 +20,8 @@ DISK_BYTES = 4 << 30
 # answers every later call with EIO.
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+
+log = logging.getLogger(__name__)
 
 
 class Disk:
@@ -37,6 +42,11 @@ class Disk:
         run("mkfs.ext4", "-q", "-E", "lazy_journal_init=1", self._image)
 
     def mount(self):
+        # Another mount namespace may keep the failed file system alive, and mount(8) reuses the
+        # loop device of a file ("Loop-device support"). A copy gets a new device.
+        copy = self._image.with_suffix(".copy")
+        run("cp", "--sparse=always", self._image, copy)
+        copy.replace(self._image)
         run("mount", "-o", "loop,noinit_itable", self._image, self.point)
 
     def fail(self):
@@ -81,7 +91,9 @@ class Server(Machine):
     def supervise(self):
         """Start the service, as systemd would."""
         with (self.folder / "supervisor.log").open("ab") as log:
-            self._supervisor = self.start("up", self.directory, "--foreground", output=log)
+            self._supervisor = self.start(
+                "up", self.directory, "--foreground", "--no-create", output=log
+            )
 
     def boot(self):
         self.power_on()
@@ -111,6 +123,18 @@ class Server(Machine):
             disk.replace()
         self.power_on()
 
+    def lose_metaserver(self):
+        """The machine reboots, and the directory of its metaserver is gone."""
+        self.power_off()
+        self.power_on()
+        for directory in self.directory.glob("meta-*"):
+            shutil.rmtree(directory)
+        self.supervise()
+
+    def servers_run(self):
+        """Whether the supervisor has started a metaserver and a chunkserver."""
+        return len(open_cluster(self.directory).running()) == 2
+
     def _signal(self, number):
         pids = self.net.pids(self.name)
         for pid in pids:
@@ -120,6 +144,7 @@ class Server(Machine):
 
     def command(self, *words, check=True):
         """Run a command in which DIR stands for the cluster directory; return its output."""
+        log.info("%s$ tidefs %s", self.name, " ".join(map(str, words)))
         done = self.tidefs(*(self.directory if one == "DIR" else one for one in words), check=check)
         return done.stdout + done.stderr
 

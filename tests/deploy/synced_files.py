@@ -32,8 +32,12 @@ class SyncedFiles:
         self._thread = threading.Thread(target=self._work, args=(directory,), daemon=True)
         self._thread.start()
 
-    def stop(self):
+    def cancel(self):
+        """End after the present file, without waiting for it."""
         self._stopping.set()
+
+    def stop(self):
+        self.cancel()
         self._thread.join()
 
     def advance(self):
