@@ -1,7 +1,6 @@
 """``tidefs access replace-authority`` and ``readmit``."""
 
 import re
-import sys
 
 import click
 
@@ -10,6 +9,7 @@ from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ..admin.authority_replacement import describe, explained, finish, survey
 from ..admin.letting_in import ask, check_closed
 from ..admin.target import Target
+from ..confirmation import confirm
 from ..console import count, on_one_line, table
 from ..exits import Exit, Failure
 
@@ -33,7 +33,7 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
     approved = b""
     if not found.phase:
         _show(found)
-        _confirm(yes=yes)
+        confirm([], yes=yes, question="Replace the authority?")
         approved = found.digest
     done = finish(target, found, approved, force=force)
     behind = [one for one in done.holders if not one.is_current]
@@ -64,15 +64,6 @@ def _show(found: Replacement) -> None:
             f"{name} loses its metaserver, which is not a member, but keeps its other access;"
             " if the machine is retired, run `tidefs access remove` first"
         )
-
-
-def _confirm(*, yes: bool) -> None:
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise Failure(Exit.USAGE, "nothing was changed: confirm in a terminal, or add --yes")
-    if not click.confirm("Replace the authority?", err=True):
-        raise Failure(Exit.WRONG, "nothing was changed")
 
 
 @click.command("readmit")

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
@@ -15,12 +14,13 @@ from ..admin.leader_client import LeaderClient
 from ..admin.rpc_client import run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
+from ..confirmation import confirm
 from ..console import count, on_one_line, say, table
-from ..exits import Exit, Failure
 
 T = TypeVar("T")
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
+_LOSS = "Programs on an evicted mount lose their locks, and may lose writes that are not synced."
 _UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
@@ -56,7 +56,8 @@ def evict(source: str, client: str, yes: bool) -> None:
     target = Target(source)
     chosen = sessions_named(_ask(target, list_sessions), client)
     if not yes:
-        _confirm(chosen)
+        question = f"Evict {count(len(chosen), 'session')}?"
+        confirm([_table(chosen), _LOSS], yes=False, question=question)
     _ask(target, lambda leader: evict_sessions(leader, [one.session for one in chosen], say))
     for one in chosen:
         click.echo(
@@ -71,15 +72,6 @@ def evict(source: str, client: str, yes: bool) -> None:
 
 def _ask(target: Target, work: Callable[[LeaderClient], Awaitable[T]]) -> T:
     return run_with_client(target.way, lambda client: work(LeaderClient(target.observer(client))))
-
-
-def _confirm(chosen: Sequence[ClientSession]) -> None:
-    say(_table(chosen))
-    say("Programs on an evicted mount lose their locks, and may lose writes that are not synced.")
-    if not sys.stdin.isatty():
-        raise Failure(Exit.USAGE, "there is no terminal to ask: give --yes to evict")
-    if not click.confirm(f"Evict {count(len(chosen), 'session')}?", err=True):
-        raise Failure(Exit.WRONG, "nothing was evicted")
 
 
 def _table(sessions: Sequence[ClientSession]) -> str:

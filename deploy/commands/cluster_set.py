@@ -1,6 +1,5 @@
 """``tidefs cluster set``: change the cluster's replica count."""
 
-import sys
 
 import click
 
@@ -8,8 +7,8 @@ from ...fs.limits import REPLICAS_MAX
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
 from ..admin.chunkserver_view import ask
 from ..admin.target import Target
+from ..confirmation import confirm
 from ..console import count, say
-from ..exits import Exit, Failure
 
 
 @click.command("set", short_help="Set the cluster's replica count: set SOURCE --copies 3")
@@ -47,14 +46,9 @@ def set_(source: str, replicas: int, yes: bool) -> None:
 
 
 def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> None:
-    say(
+    loss = (
         f"warning: lowering the count from {plan.before} to {replicas} deletes replicas in"
         f" {count(plan.volumes, 'volume')}; the failure of {count(replicas, 'disk')} can then lose"
         " data"
     )
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise Failure(Exit.USAGE, "nothing was changed: confirm with --yes")
-    if not click.confirm("Lower the replica count?", err=True):
-        raise Failure(Exit.WRONG, "nothing was changed")
+    confirm([loss], yes=yes, question="Lower the replica count?")

@@ -1,7 +1,6 @@
 """``tidefs disk``: show and change the disks of chunkservers while the cluster is in use."""
 
 import json
-import sys
 
 import click
 import msgspec
@@ -10,8 +9,8 @@ from ...fs.process.quantities import format_size
 from ..admin.disks import DiskCommands, DiskReport, reports
 from ..admin.sources import HELP
 from ..admin.target import Target
-from ..console import on_one_line, say, table
-from ..exits import Exit, Failure
+from ..confirmation import confirm
+from ..console import on_one_line, table
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 
@@ -80,16 +79,11 @@ def remove(source: str, chunkserver: str, path: str, yes: bool) -> None:
     If a failed disk may have the last replica of a file, the command asks first.
     """
 
-    def confirm(loss: str) -> None:
-        say(f"{loss}. Without the disk, those bytes are lost.")
-        if yes:
-            return
-        if not sys.stdin.isatty():
-            raise Failure(Exit.USAGE, "nothing was removed: repair the disk, or give --yes")
-        if not click.confirm("Remove the disk?", err=True):
-            raise Failure(Exit.WRONG, "nothing was removed")
+    def confirm_loss(loss: str) -> None:
+        warning = f"{loss}. Without the disk, those bytes are lost; a repair keeps them."
+        confirm([warning], yes=yes, question="Remove the disk?")
 
-    click.echo(DiskCommands(Target(source), chunkserver, path).remove(confirm))
+    click.echo(DiskCommands(Target(source), chunkserver, path).remove(confirm_loss))
 
 
 def _row(one: DiskReport) -> list[str]:
