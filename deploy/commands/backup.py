@@ -12,10 +12,10 @@ from ..admin.leader_client import LeaderClient
 from ..admin.rpc_client import run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
+from ..confirmation import confirm
 from ..console import count
 from ..local_cluster.access import check_own_address
 from ..recovery import backups, restoration
-from ..recovery.question import confirm
 from .recover import configuration, destination, yes_option
 
 _source = click.argument("source", metavar="SOURCE")

@@ -13,6 +13,7 @@ from ...fs.messages.places import ServerPlace
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.rpc_client import Way
+from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.access import identify_owner
@@ -22,7 +23,6 @@ from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
 from . import directory
 from .census import Survivor, addresses_of, as_owner, find_running
 from .data_directory import DataDirectory
-from .question import confirm
 
 
 def recover_directory(folder: Path, *, yes: bool) -> list[str]:

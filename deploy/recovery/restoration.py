@@ -10,6 +10,7 @@ from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import RealClock
 from ...metaserver.config import MetaserverConfig
+from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster import access, data_folders
@@ -20,7 +21,6 @@ from . import directory
 from .backups import Backup, time_of_day
 from .census import addresses_of, as_owner, find_running
 from .data_directory import DataDirectory
-from .question import confirm
 from .recovering import configured_steps
 
 FIRST_NAME = "meta-1"
