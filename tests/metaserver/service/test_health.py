@@ -21,6 +21,8 @@ SOURCES = [
     *(ROOT / "metaserver/service/health").glob("*.py"),
     ROOT / "metaserver/service/group_status.py",
     ROOT / "deploy/admin/cluster_report.py",
+    ROOT / "deploy/local_cluster/supervisor_state.py",
+    ROOT / "fs/messages/recovery.py",
 ]
 PATIENT = {"chunkserver_dead": Duration(5_000)}
 
