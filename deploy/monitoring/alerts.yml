@@ -6,6 +6,10 @@ groups:
       - alert: TideFSServerDown
         expr: >-
           up == 0 and on (job, instance) max_over_time(tidefs_process_info{role!="mount"}[1d])
+          unless on (job, instance) (
+            max_over_time(tidefs_process_info[1d]) and on (job, server)
+            label_replace(tidefs_maintenance_remaining_seconds > 0, "server", "$1", "id", "(.*)")
+          )
         for: 2m
         labels:
           severity: warning
@@ -60,6 +64,8 @@ groups:
       - alert: TideFSChunkserverDown
         expr: >-
           max by (job, chunkserver, host) (tidefs_chunkserver_up) == 0
+          unless on (job, chunkserver)
+          label_replace(tidefs_maintenance_remaining_seconds > 0, "chunkserver", "$1", "id", "(.*)")
         for: 5m
         labels:
           severity: warning
@@ -69,6 +75,7 @@ groups:
       - alert: TideFSChunksUnderReplicated
         expr: >-
           max by (job) (tidefs_chunks_under_replicated) > 0
+          unless on (job) tidefs_health_check{name="REPLICAS_MISSING", severity="notice"}
         for: 15m
         labels:
           severity: warning

@@ -298,3 +298,27 @@ tests:
             exp_annotations:
               summary: "The mount at a:1 has unresolved conflicts."
               description: "Run `tidefs conflicts list` on that machine."
+  - name: Maintenance silences a server until minute 40
+    interval: 1m
+    input_series:
+      - series: 'tidefs_maintenance_remaining_seconds{job="t",instance="a:1",id="c1"}'
+        values: 60x40 0x30
+      - series: 'tidefs_health_check{job="t",instance="a:1",name="REPLICAS_MISSING",severity="notice"}'
+        values: _x11 1x29 stale
+      - series: 'tidefs_chunks_under_replicated{job="t",instance="a:1"}'
+        values: 0x10 3x60
+      - series: 'tidefs_chunkserver_up{job="t",instance="a:1",chunkserver="c1",host="h"}'
+        values: 1x10 0x60
+      - series: 'up{job="t",instance="c:1"}'
+        values: 1x10 0x60
+      - series: 'tidefs_process_info{job="t",instance="c:1",role="chunkserver",server="c1"}'
+        values: 1x10 stale
+    alert_rule_test:
+      - {eval_time: 39m, alertname: TideFSServerDown, exp_alerts: []}
+      - {eval_time: 39m, alertname: TideFSChunkserverDown, exp_alerts: []}
+      - {eval_time: 39m, alertname: TideFSChunksUnderReplicated, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: "{}", value: 3}

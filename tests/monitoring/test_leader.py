@@ -107,6 +107,8 @@ async def test_storage_metrics(cluster, admin, monkeypatch):
         ("quota_limit_inodes", "v", "user", "7"): None,
         ("chunkserver_up", "0000000000000101", "chunks-257"): 1,
         ("quotas_omitted",): 0,
+        ("last_backup_timestamp_seconds",): 0,
+        ("maintenance_remaining_seconds", "0000000000000101", "chunkserver", "chunks-257"): 0,
     }
     found = await metrics(admin)
     assert {key: found.get(key) for key in expected} == expected

@@ -111,6 +111,9 @@ def test_prometheus_scrapes_a_cluster(stage):
     write(point / "v" / "file")
     wait_until(lambda: values(get(ports[5]), "mount_written_bytes_total") == [len(DATA)])
     call("snapshot", "create", point / "v", "first")
+    (stage / "disk").mkdir()
+    call("disk", "add", cluster.folder, "chunk-1", stage / "disk")
+    call("backup", "create", cluster.folder, stage / "backup")
 
     with prometheus(stage, own_port, ports) as query:
         wait_until(lambda: len(query("up == 1")) == len(ports))
@@ -130,12 +133,19 @@ def test_prometheus_scrapes_a_cluster(stage):
         os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
         for alert in ("ChunkserverDown", "ChunksUnderReplicated", "ServerDown"):
             wait_until(lambda alert=alert: query(f'ALERTS{{alertname="TideFS{alert}"}}'))
-        used = names_in((SHIPPED / "alerts.yml").read_text()) - {"tidefs_health_check"}
+        wait_until(lambda: query('tidefs_health_check{name="CHUNKSERVER_DOWN",severity="warning"}'))
+        assert query(f'tidefs_chunkserver_disk_up{{path="{stage / "disk"}"}} == 1')
+        assert query("0 <= time() - tidefs_last_backup_timestamp_seconds < 3600")
+        used = names_in((SHIPPED / "alerts.yml").read_text())
         assert [name for name in used if not query(name)] == []
+
+        call("maintenance", "start", cluster.folder, "chunk-2", "--force")
+        silenced = "TideFS(ChunkserverDown|ChunksUnderReplicated|ServerDown)"
+        wait_until(lambda: not query(f'ALERTS{{alertname=~"{silenced}"}}'))
 
     texts = [get(port) for port in ports if port != ports[4]]
     exported = {line.split()[2] for line in "".join(texts).splitlines() if line[:6] == "# HELP"}
-    assert exported | {"tidefs_health_check"} == {PREFIX + name for name in HELP}
+    assert exported == {PREFIX + name for name in HELP}
     texts.append(call("status", "--metrics", cluster.folder).stdout)
     assert set().union(*map(complaints, texts)) == RELEASED_WITH_UNITS
 

@@ -9,6 +9,7 @@ import trio
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.chunkservers import DOWN, ListChunkservers
 from ....fs.messages.chunkservers import Chunkservers as ChunkserverList
+from ....fs.messages.disks import DRAINING, FAILED
 from ....fs.messages.health import ERROR, NOTICE, WARNING
 from ....fs.messages.monitoring import Sample
 from ....fs.messages.quotas import OwnerKind
@@ -16,6 +17,7 @@ from ...state.snapshots.held_space import TOTAL
 from ..chunkservers import ChunkserverAdministration
 from ..health.checks import alerts
 from ..leader import Leader
+from ..server_list import all_servers
 
 QUOTAS_MAX = 1_000
 """Further quotas have no time series. Those of the oldest volumes come first."""
@@ -25,7 +27,7 @@ SAMPLES_PER_SLICE = 500
 async def cluster_samples(leader: Leader) -> list[Sample]:
     """All of them. Other tasks run meanwhile, so no subject yields from a scan of the state."""
     samples: list[Sample] = []
-    for subject in (_health, _totals, _chunkservers, _volumes, _quotas):
+    for subject in (_health, _totals, _chunkservers, _disks, _maintenance, _volumes, _quotas):
         for sample in subject(leader):
             samples.append(sample)
             if len(samples) % SAMPLES_PER_SLICE == 0:
@@ -59,6 +61,7 @@ def _totals(leader: Leader) -> Iterator[Sample]:
     yield Sample("snapshot_bytes", tables.history.space.of(TOTAL))
     yield Sample("trash_bytes", trash_bytes)
     yield Sample("trash_inodes", trash_inodes)
+    yield Sample("last_backup_timestamp_seconds", tables.recoveries.last_backup_ns() // 10**9)
 
 
 def _chunkservers(leader: Leader) -> Iterator[Sample]:
@@ -74,6 +77,28 @@ def _chunkservers(leader: Leader) -> Iterator[Sample]:
         yield Sample("chunkserver_size_bytes", one.total_bytes, labels)
         yield Sample("chunkserver_free_bytes", one.free_bytes, labels)
         yield Sample("chunkserver_replicas", one.chunks, labels)
+
+
+def _disks(leader: Leader) -> Iterator[Sample]:
+    for server in list(leader.chunks.servers.up()):
+        name = server_name(ServerId(server.server))
+        # A repeated path would repeat a series.
+        for path, disk in {disk.path: disk for disk in server.disks}.items():
+            labels = {"chunkserver": name, "host": server.place.host, "path": path}
+            yield Sample("chunkserver_disk_up", int(disk.state != FAILED), labels)
+            yield Sample("chunkserver_disk_draining", int(disk.state == DRAINING), labels)
+            yield Sample("chunkserver_disk_size_bytes", disk.total_bytes, labels)
+            yield Sample("chunkserver_disk_free_bytes", disk.free_bytes, labels)
+            yield Sample("chunkserver_disk_replicas", disk.chunks, labels)
+
+
+def _maintenance(leader: Leader) -> Iterator[Sample]:
+    remaining_ms = leader.windows.remaining_ms()
+    for one in all_servers(leader):
+        # The label "server" would mark the series as one of the reporting metaserver.
+        labels = {"id": server_name(ServerId(one.server)), "role": one.role, "host": one.host}
+        seconds = remaining_ms.get(one.server, 0) / 1000
+        yield Sample("maintenance_remaining_seconds", seconds, labels)
 
 
 def _volumes(leader: Leader) -> Iterator[Sample]:
