@@ -1,6 +1,6 @@
 """All health checks of the leader."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
@@ -24,6 +24,7 @@ CHECKS: tuple[Check, ...] = (
     chunkservers.check,
     disks.check,
     replicas.check,
+    replicas.check_lost,
     damage.check,
     space.check,
     schedules.check,
@@ -34,14 +35,37 @@ CHECKS: tuple[Check, ...] = (
     check_authority,
 )
 
+
+def _names_only(check: Check) -> Check:
+    """The check with one finding for each name and severity, and without its causes."""
+
+    def reduced(leader: Leader) -> Iterator[Alert]:
+        for name, severity in dict.fromkeys((one.name, one.severity) for one in check(leader)):
+            cause = f"the check {name} has findings, which this machine may not see"
+            yield Alert(name, severity, cause, "run `tidefs status` with unlimited access")
+
+    return reduced
+
+
 FOR_LIMITED: dict[Check, Check] = {
+    metaservers.check: metaservers.check,
+    chunkservers.check: chunkservers.check,
+    disks.check: _names_only(disks.check),
+    replicas.check: replicas.check,
+    replicas.check_lost: _names_only(replicas.check_lost),
+    damage.check: damage.check,
+    space.check: space.check,
     schedules.check: schedules.check_without_paths,
-    disks.check: lambda leader: (),
+    maintenance.check: maintenance.check,
+    recovery.backup_old: recovery.backup_old,
+    recovery.recovery_hold: recovery.recovery_hold,
+    recovery.former_members: _names_only(recovery.former_members),
 }
-"""The substitutes for checks whose findings a machine with limited access must not see."""
+"""What a machine with limited access sees of each check. It sees nothing of a check that is absent:
+even the name of a finding about the authority would tell it that a retired key is still valid."""
 
 
 def alerts(leader: Leader, *, limited: bool = False) -> list[Alert]:
     """The findings of all checks. ``limited``: for a machine with limited access."""
-    checks = (FOR_LIMITED.get(check, check) if limited else check for check in CHECKS)
+    checks = FOR_LIMITED.values() if limited else CHECKS
     return [alert for check in checks for alert in check(leader)]

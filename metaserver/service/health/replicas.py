@@ -39,6 +39,11 @@ def _missing(leader: Leader) -> Iterator[Alert]:
             f"{missing.without_any} chunks have no copy on any server that is up",
             "start the chunkservers that are down",
         )
+
+
+def check_lost(leader: Leader) -> Iterator[Alert]:
+    """The chunks that no chunkserver has, with the inodes of their files."""
+    missing = leader.maintenance.summary
     if missing.lost:
         yield Alert(
             "CHUNKS_LOST",
