@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from ...fs.errors import TideError
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.meta import Status
 from ..console import count
 from ..local_cluster.cluster import Cluster
 from .cluster_report import Report
@@ -12,15 +13,26 @@ from .rpc_client import run_with_client
 from .target import Target
 
 
-def several_machines(cluster: Cluster) -> str:
-    """The servers of the whole cluster and this machine's share; empty: all are on this one."""
-    if not cluster.file.address:
-        return ""
-    own = f"this machine has {_counted(member.role for member in cluster.file.members)}"
+def summary(cluster: Cluster) -> str:
+    """The servers of a cluster whose local servers have just been started."""
     target = Target(str(cluster.folder))
     status, _ = run_with_client(target.way, lambda client: leader_status(target.observer(client)))
+    replicas = ""  # the directory knows only the count with which it was created
+    if not isinstance(status, TideError):
+        replicas = f", {count(status.replicas_wanted, 'copy', 'copies')} of all data"
+    if whole := _several_machines(cluster, status):
+        own = _counted(member.role for member in cluster.file.members)
+        return f"{whole}{replicas}; this machine has {own}"
+    roles = (METASERVER, CHUNKSERVER)
+    return ", ".join(count(len(cluster.file.of(role)), role) for role in roles) + replicas
+
+
+def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
+    """The servers of the whole cluster; empty: all are on this one."""
+    if not cluster.file.address:
+        return ""
     if isinstance(status, TideError):
-        return f"part of a cluster on several machines; {own}" if cluster.has_remote() else ""
+        return "part of a cluster on several machines" if cluster.has_remote() else ""
     local = {member.server for member in cluster.file.members}
     if local.issuperset(one.server for one in status.servers):
         return ""
@@ -29,7 +41,7 @@ def several_machines(cluster: Cluster) -> str:
     roles |= {one.server: one.role for one in status.servers}
     hosts = {one.host for one in status.servers if one.host}
     hosts |= {cluster.place(member).host for member in cluster.file.members}
-    return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}; {own}"
+    return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}"
 
 
 def name_servers(report: Report, target: Target) -> None:

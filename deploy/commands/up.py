@@ -9,12 +9,12 @@ from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.group_view import GroupView
-from ..admin.overview import several_machines
+from ..admin.overview import summary
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import parse_directory
 from ..admin.supervision import supervise, waiting_for
 from ..admin.target import observer_of, way_to
-from ..console import count, say
+from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, close
 from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
@@ -156,12 +156,8 @@ def _check_same(
 
 
 def _tell(cluster: Cluster, started: Started) -> None:
-    metaservers, chunkservers = cluster.file.of(METASERVER), cluster.file.of(CHUNKSERVER)
-    what = (
-        f"{count(len(metaservers), 'metaserver')}, {count(len(chunkservers), 'chunkserver')},"
-        f" {count(cluster.file.replicas, 'copy', 'copies')} of all data"
-    )
-    click.echo(f"{cluster.folder}: {several_machines(cluster) or what}")
+    metaservers = cluster.file.of(METASERVER)
+    click.echo(f"{cluster.folder}: {summary(cluster)}")
     names = started.names
     click.echo(f"started {', '.join(names)}" if names else "everything was running already")
     for trouble in started.failures.values():
