@@ -452,10 +452,10 @@ class Grown(Heartbeat):
 def test_a_field_that_the_other_side_does_not_know(rate):
     """It is not sent while it says nothing, and left out of account when it does."""
     ends = Ends().flow()
-    ends.ask(Grown(10, 5, rate))
+    ends.ask(Grown(10, 5, rate=rate))
     ends.flow()
     assert [asked.request for asked in ends.asked] == [BEAT]
-    assert as_sent(Grown(10, 5, rate)) == ((10, 5) if rate == 0 else (10, 5, 5))
+    assert as_sent(Grown(10, 5, rate=rate)) == ((10, 5) if rate == 0 else (10, 5, 0, 5))
 
 
 def test_a_last_list_is_not_sent_while_it_is_empty():

@@ -465,7 +465,7 @@ BAD = {
 async def test_a_bad_frame_ends_that_connection_only(address, kind, caplog):
     bad, words = BAD[kind]
     async with joined(address, answers) as (good, _):
-        address = good._connection._address
+        address = good.address
         stream = await PORTS.network.connect(address)
         stream.send_nowait([*encode((0, CLIENT.hello())), bad])
         header = await last_words(stream)
@@ -479,7 +479,7 @@ async def test_a_bad_frame_ends_that_connection_only(address, kind, caplog):
 
 async def test_a_truncated_frame_is_logged(address, caplog):
     async with joined(address, answers) as (good, _):
-        stream = await PORTS.network.connect(good._connection._address)
+        stream = await PORTS.network.connect(good.address)
         stream.send_nowait([*encode((0, CLIENT.hello())), GOOD[:-3]])
         stream.close()
         await until(lambda: "the stream ended in the middle of a frame" in caplog.text)
@@ -534,7 +534,7 @@ async def test_a_peer_that_does_not_read_is_cut_off(address, caplog, monkeypatch
         incoming.reply(ChunkData(version=1), [bytes(1 << 20)])
 
     async with joined(address, much) as (good, _):
-        stream = await PORTS.network.connect(good._connection._address)
+        stream = await PORTS.network.connect(good.address)
         stream.send_nowait(encode((0, CLIENT.hello())))
         read = ReadChunk(1, 1, 1, 1)
         for number in range(1, 30):
