@@ -1,7 +1,9 @@
 """Access control in the simulated cluster. TLS is left out: the host of a connection is its
 identity."""
 
-from tidefs.fs.access.authority_files import AuthorityFiles
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from tidefs.fs.access.authority_files import AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.access import OWNER, Access, AddAccess
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
@@ -15,13 +17,16 @@ from .user import CALLER, MountRoot
 
 
 class PlaceholderAuthority(AuthorityFiles):
-    """No certificate is issued, and a real key would differ between two runs of a seed."""
+    """No certificate is issued. The key, which signs, is the same in each run of a seed."""
 
     def __init__(self) -> None:
         """It has no disk."""
 
     def text(self, path: str) -> str:
-        return path
+        if path != AUTHORITY_KEY:
+            return path
+        key = ec.derive_private_key(31, ec.SECP256R1())
+        return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
 def identify_hosts(cluster: Cluster, cluster_id: str) -> None:
