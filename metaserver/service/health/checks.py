@@ -1,5 +1,7 @@
 """All health checks of the leader."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator
 
 from ....fs.messages.health import Alert
