@@ -111,6 +111,21 @@ async def test_a_copy_lacks_what_its_source_may_have_lost():
         await store.sync(5, 8)
 
 
+async def test_a_staged_block_that_became_zeros_keeps_no_old_bytes():
+    bench = Bench()
+    await bench.format()
+    expected = bytes(10) + b"new" + bytes(BLOCK - 13) + b"x" * BLOCK
+    async with bench.store() as store:
+        staged = store.stage(5, 1)
+        staged.add(memoryview(b"x" * 2 * BLOCK))
+        staged.replace(0, memoryview(bytes(BLOCK)))
+        await staged.commit()
+        write(store, 5, 10, b"new")
+        assert await content(store, 5) == expected
+    async with bench.store() as store:
+        assert await content(store, 5) == expected
+
+
 # --- full disks, failing disks -------------------------------------------------------------------
 
 TRIM_BYTES = sum(map(len, pack_record(Kind.TRIM, 0, 1, 0, 0, [number_body(1)])))
