@@ -1,6 +1,5 @@
 """``tidefs cluster set``: change the cluster's replica count."""
 
-
 import click
 
 from ...fs.limits import REPLICAS_MAX
