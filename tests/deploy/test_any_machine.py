@@ -218,6 +218,9 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
     alpha.run("chunkserver remove DIR chunk-1")
     alpha.run("cluster remove DIR meta-1")
     wait_until(lambda: alpha.all_work(6))
+    beta.run("access replace-authority DIR --yes")
+    assert alpha.run("volume list DIR", check=False).returncode != 0
+    wait_until(lambda: beta.all_work(6))
     assert delta.reads()
 
 
@@ -254,3 +257,43 @@ def test_addresses_change(hosts, first, wait_until):
     wait_until(lambda: alpha.all_work(6))
     assert "10.77." not in alpha.run("status DIR", check=False).stdout
     assert laptop.reads(re.search(r"mount (\S+) ", beta.run("access add DIR laptop").stdout)[1])
+
+
+def test_servers_are_added_and_replaced_after_the_authority_was_replaced(hosts, first, wait_until):
+    alpha, beta, gamma, delta, _ = hosts
+    delta.join(alpha, "--chunkserver")
+    grow(alpha, beta, gamma)
+    wait_until(lambda: delta.all_work(7))
+    assert "missed" not in beta.run("access replace-authority DIR --yes").stdout
+
+    for host in (alpha, gamma):  # the creator of the cluster, and an invited machine
+        host.run("chunkserver add DIR")
+
+    beta.run("down DIR")
+    shutil.rmtree(beta.directory / "meta-1")
+    beta.run("up DIR", check=False)
+    beta.run("cluster replace DIR meta-1")
+
+    beta.run("cluster remove DIR alpha gamma:meta-1")
+    waiting = []
+    for host in (alpha, gamma):
+        host.run("cluster remove DIR meta-1")
+        waiting.append(waiting_at(host.run("cluster prepare DIR").stdout))
+    beta.run(f"cluster add DIR {' '.join(waiting)}")
+    wait_until(lambda: delta.all_work(9))
+
+    (old,) = [one["id"] for one in beta.servers() if one["name"] == "chunk-1"]
+    beta.lose_disks()
+    wait_until(lambda: [one["state"] for one in gamma.servers()].count("follower") == 1)
+    beta.join(gamma, *BOTH)
+    beta.run("cluster replace DIR meta-1")
+    beta.run("chunkserver remove DIR", old)
+    wait_until(lambda: delta.all_work(9))
+
+    # A replacement renews only recorded keys, so each new server must have a record.
+    assert "missed" not in alpha.run("access replace-authority DIR --yes").stdout
+    for host in (delta, beta):
+        host.run("down DIR")
+        host.run("up DIR")
+    wait_until(lambda: delta.all_work(9))
+    assert delta.reads()
