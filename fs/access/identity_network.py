@@ -13,7 +13,7 @@ from ..log import Once
 from ..messages.authority import Renewal
 from ..messages.hello import METASERVER
 from ..ports import Ports
-from ..ports.network import Listener, Stream
+from ..ports.network import Listener, Network, Stream
 from ..tls.network import Credentials, TlsNetwork
 from ..tls.signatures import Presented, examine
 from ..tls.stream import TlsStream, UntrustedError
@@ -144,3 +144,8 @@ class IdentityNetwork:
                 return TideError(Code.ACCESS_DENIED, error.detail)
             log.debug("no renewal by %s: %s", address, error)
         return None
+
+
+def without_tls(network: Network) -> Network:
+    """The network below TLS, for a port that does not speak the protocol of the cluster."""
+    return network._ports.network if isinstance(network, IdentityNetwork) else network

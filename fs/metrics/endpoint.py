@@ -13,11 +13,11 @@ from http import HTTPStatus
 
 import trio
 
+from ..access.identity_network import without_tls
 from ..errors import TideError
 from ..log import Once
 from ..messages.monitoring import Sample
 from ..ports.network import Network, Stream
-from ..tls.network import without_tls
 from .address import parse_metrics_address
 
 log = logging.getLogger(__name__)

@@ -142,11 +142,6 @@ class TlsNetwork:
         return secure
 
 
-def without_tls(network: Network) -> Network:
-    """The network below TLS, for a port that does not speak the protocol of the cluster."""
-    return network._inner if isinstance(network, TlsNetwork) else network
-
-
 class _TlsListener:
     def __init__(
         self, inner: Listener, accept: Callable[[Stream], Awaitable[TlsStream]], refusal: bytes
