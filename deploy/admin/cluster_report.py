@@ -13,7 +13,7 @@ from ...fs.messages.meta import ServerStatus, Status
 from ...fs.messages.mount import ConnectionStatus
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import is_lost
+from ..local_cluster.data_folders import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
 from .group_view import LEADER, GroupView, full_disk
@@ -246,6 +246,8 @@ def _judge(report: Report, cluster: Cluster, member: Member, server: ServerRepor
         server.state = "down"
         if member.role == METASERVER and is_lost(cluster.member_folder(member)):
             report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
+        elif is_fenced(cluster.member_folder(member)):
+            report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
         else:
             cause, remedy = f"{server.name} does not run", f"`tidefs up {cluster.folder}` starts it"
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))

@@ -6,7 +6,7 @@ import msgspec
 
 from ...fs.messages.hello import METASERVER
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import is_lost
+from ..local_cluster.data_folders import is_fenced, is_lost
 from .group_view import (
     JOINING,
     LEADER,
@@ -174,8 +174,8 @@ def _problem_here(target: Target, one: MemberView) -> list[str]:
         return [local.joining_message(member)]
     if one.status is not None:
         return []
-    if is_lost(local.member_folder(member)):
-        return [local.loss_message(member)]
+    if is_lost(folder := local.member_folder(member)) or is_fenced(folder):
+        return [local.fenced_message(member) if is_fenced(folder) else local.loss_message(member)]
     if pid := local.running().get(member.name):
         log = local.folder_of(member.name) / "log"
         return [

@@ -114,6 +114,11 @@ class Cluster:
         """Let commands reach other machines although no server was started since the identity
         beside the sockets was deleted, for example with the runtime directory."""
         if self.file.secured and not self.identity.exists() and self.has_remote():
+            self.identify_commands()
+
+    def identify_commands(self) -> None:
+        """Update the identity beside the sockets, if the cluster has an authority."""
+        if self.file.secured:
             self._make_socket_folder()
             with os_failures(self.folder):
                 access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
@@ -200,6 +205,8 @@ class Cluster:
         for member in missing:
             if member.role == METASERVER and data_folders.is_lost(self.member_folder(member)):
                 found[member.name] = Failure(Exit.FOREIGN, self.loss_message(member))
+            elif data_folders.is_fenced(self.member_folder(member)):
+                found[member.name] = Failure(Exit.FOREIGN, self.fenced_message(member))
             elif (failure := self._port_in_use(member)) or (
                 failure := self._lacks_identity(member)
             ):
@@ -241,6 +248,14 @@ class Cluster:
             return f"{lost} `tidefs cluster replace {self.folder} {member.name}`"
         return f"{lost} restore the folder from a backup; no other metaserver has the metadata"
 
+    def fenced_message(self, member: Member) -> str:
+        """What to do about a metaserver whose group was replaced."""
+        return (
+            f"{member.name} is fenced and must not run again, because a recovery has replaced its"
+            f" group: `tidefs cluster rejoin {self.folder} HOST:PORT` attaches this directory to"
+            " the new group"
+        )
+
     def joining_message(self, member: Member) -> str:
         """What to do about a metaserver whose addition was interrupted."""
         command = f"add {self.folder}"
@@ -258,7 +273,8 @@ class Cluster:
         majority = majority or (bool(failures) and self.has_remote())  # the others may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
         for name, failure in failures.items():
-            if name not in metaservers or not majority:
+            is_fenced = data_folders.is_fenced(self.folder_of(name))  # its group never returns
+            if name not in metaservers or not majority or is_fenced:
                 raise failure
 
     def stop(

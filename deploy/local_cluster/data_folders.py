@@ -20,6 +20,7 @@ from ...fs.messages.places import ServerPlace
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.identity import IDENTITY
 from ...fs.rpc.handshake import Identity
+from ...metaserver.storage import fence_mark
 from ...metaserver.storage.data_folder import format_folder
 from .cluster_file import Member
 from .folder import NEW_FOLDER, os_failures
@@ -104,6 +105,11 @@ def is_lost(member_folder: Path) -> bool:
     """Whether the data folder of a member is missing."""
     with os_failures(member_folder):
         return not (member_folder / DATA / IDENTITY).exists()
+
+
+def is_fenced(member_folder: Path) -> bool:
+    """Whether a recovery has replaced the group of a member, which must not run again."""
+    return os.path.exists(member_folder / DATA / fence_mark.PATH)
 
 
 def _aside_name(name: str, number: int) -> str:

@@ -123,7 +123,9 @@ class Supervisor:
     def has_started(self) -> bool:
         """Whether each server has become ready or has failed."""
         members = self.cluster.file.members
-        return self._is_paused or all(self._server(member).has_settled for member in members)
+        return self._is_paused or all(
+            self._server(member).has_settled or self._is_fenced(member) for member in members
+        )
 
     @property
     def is_idle(self) -> bool:
@@ -138,7 +140,13 @@ class Supervisor:
         ready = sum(one.ready_ms is not None for one in servers.values())
         failing = [name for name, one in servers.items() if one.failures and one.ready_ms is None]
         words = f"{ready} of {len(servers)} local servers run"
-        return f"{words}; restarting {', '.join(failing)}" if failing else words
+        if failing:
+            words += f"; restarting {', '.join(failing)}"
+        fenced = filter(self._is_fenced, self.cluster.file.members)
+        return "; ".join([words, *map(self.cluster.fenced_message, fenced)])
+
+    def _is_fenced(self, member: Member) -> bool:
+        return data_folders.is_fenced(self.cluster.member_folder(member))
 
     def _server(self, member: Member) -> _Server:
         return self._servers.setdefault(member.server, _Server())
@@ -178,6 +186,8 @@ class Supervisor:
     # --- missing servers ---------------------------------------------------------------------
 
     def _should_run(self, member: Member) -> bool:
+        if self._is_fenced(member):
+            return False
         return not self._is_paused or has_pid_file(self.cluster.member_folder(member))
 
     def _is_due(self, member: Member) -> bool:
@@ -205,7 +215,9 @@ class Supervisor:
         server, directory = self._server(member), self.cluster.member_folder(member)
         child = server.child
         server.pid, server.child, server.ready_ms = 0, None, None
-        if has_pid_file(directory):
+        if self._is_fenced(member):
+            self._say(self.cluster.fenced_message(member))
+        elif has_pid_file(directory):
             self._note_failure(member, cause_of_end(directory, child))
         else:
             self._say(f"{member.name} was stopped by a command")

@@ -100,6 +100,20 @@ def test_a_stop_by_a_command_is_no_crash(site):
     assert "chunk-1" in site.check(backoff_ms(1))
 
 
+def test_a_fenced_metaserver_is_left_stopped_and_reported(site):
+    site.settled()
+    (site.directory / "meta-1" / "data" / "fenced").write_text("by a recovery")
+    site.kill("meta-1")
+    for _ in range(4):
+        assert list(site.check(STABLE_MS)) == ["chunk-1"]
+    assert site.failures() == {}
+    assert sum("tidefs cluster rejoin" in line for line in site.said) == 1
+    site.supervisor = Supervisor(site.cluster, site, site.said.append)
+    site.check()
+    assert site.supervisor.has_started
+    assert "meta-1 is fenced" in site.supervisor.summary()
+
+
 def test_a_server_without_a_pid_file_is_adopted(site):
     running = site.check()
     (site.directory / "meta-1" / "pid").unlink()
