@@ -35,6 +35,8 @@ class CopyCheck:
         self.chunks = 0
         self.suspects: dict[int, CopiesFound] = {}
         """What looked wrong, by handle."""
+        self.rewritten: set[int] = set()
+        """The inodes of files whose chunks are newer than the recovered metadata."""
         self.is_complete = True
         """No: there were too many to remember."""
 
@@ -46,6 +48,7 @@ class CopyCheck:
             part = await self._leader.ask(CheckCopies(after, []))
             after, is_over = part.after, part.is_over
             self.chunks += part.chunks
+            self.rewritten.update(part.rewritten)
             self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
             progress.at(self.chunks, chunks)
             if len(self.suspects) > REMEMBERED_MAX:

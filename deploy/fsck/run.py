@@ -198,7 +198,9 @@ class Run:
     async def _describe(self) -> None:
         reading = self._reading
         inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
-        paths = await paths_of(self._leader, inodes - {0})
+        paths = await paths_of(self._leader, (inodes | self._copies.rewritten) - {0})
+        for inode in sorted(self._copies.rewritten):
+            self._add(words.of_rewritten(inode, paths.get(inode, ())), is_repaired=False)
         still_wrong = self._copies.suspects
         for handle, one in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong

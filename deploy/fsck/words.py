@@ -68,6 +68,18 @@ def of_copies(one: CopiesFound, paths: Mapping[int, Sequence[str]]) -> Finding:
     return Finding(COPIES, name, reason, remedy)
 
 
+def of_rewritten(inode: int, paths: Sequence[str]) -> Finding:
+    """A file with a chunk that is newer than the recovered metadata."""
+    reason = (
+        "a chunk is newer than the recovered metadata, so the file may have new bytes with its old"
+        " size and times"
+    )
+    remedy = (
+        "Check its content, or restore it from a backup; `tidefs backup accept` ends this report"
+    )
+    return Finding(COPIES, " = ".join(paths) or f"inode {inode}", reason, remedy)
+
+
 def _has(servers: Sequence[int]) -> str:
     return "has" if len(servers) == 1 else "have"
 

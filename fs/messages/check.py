@@ -79,13 +79,15 @@ class CopiesFound(Message):
 class CopiesChecked(Message):
     """``chunks`` were looked at, the last one ``after``, and these are not as they should be.
 
-    ``is_over``: there are no chunks behind these.
+    ``is_over``: there are no chunks behind these. ``rewritten``: until a recovery is accepted, the
+    inodes of those chunks that the lost history has opened for writing.
     """
 
     after: int
     chunks: int
     found: list[CopiesFound]
     is_over: bool
+    rewritten: tuple[int, ...] = ()
 
 
 @method(0x0801)

@@ -11,6 +11,7 @@ from ..state.machine import State
 from ..state.records import ChunkRecord
 from .chunk_manager import ChunkManager
 from .handle_sets import HandleSet
+from .newer_replicas import rewritten_files
 
 CHUNKS_AT_ONCE = 500
 """Some 5 ms."""
@@ -35,7 +36,8 @@ def check_copies(state: State, chunks: ChunkManager, request: CheckCopies) -> Co
     found = [_look(state, chunks, handle, chunk) for handle, chunk in records]
     found += [_look(state, chunks, handle, state.chunk(handle)) for handle in some]
     wrong = [one for one in found if one is not None]
-    return CopiesChecked(last, len(records), wrong, is_over=not last)
+    rewritten = rewritten_files(state, chunks.servers, records)
+    return CopiesChecked(last, len(records), wrong, is_over=not last, rewritten=rewritten)
 
 
 def _without_file(

@@ -5,6 +5,7 @@ writes counts as good too, and has other bytes. So the newest version is logged,
 other replicas stale.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 import trio
@@ -20,6 +21,24 @@ from .handle_sets import HandleSet
 from .locations import Chunkservers
 
 LOGGED_AT_ONCE = 100
+
+
+def rewritten_files(
+    state: State, servers: Chunkservers, chunks: Iterable[tuple[int, ChunkRecord]]
+) -> tuple[int, ...]:
+    """During the hold, the inodes of those chunks that have a version of the lost history: in the
+    state once it is logged, or on a replica."""
+    recovery = state.tables.recoveries.last
+    if recovery is None or not recovery.is_held:
+        return ()
+    lost = range(recovery.last_version + 1, version_of(recovery.term, 0))
+    inodes = {
+        chunk.inode
+        for handle, chunk in chunks
+        if chunk.version in lost
+        or any(holder.replicas[handle].version in lost for holder in servers.holders(handle))
+    }
+    return tuple(sorted(inodes - {0}))
 
 
 class NewerReplicas:

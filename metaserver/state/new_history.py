@@ -18,6 +18,7 @@ from ...fs.snapshot_inodes import TRASH
 from . import keys
 from .entries import DoubtChunks, EndSession, Entry, RaiseVersion
 from .machine import State
+from .new_authority import AuthorityChoice, adopt_authority
 from .tables.inode import Inode
 from .tables.recovery import RecoveryRecord
 from .tables.trash_records import Deleted, TrashDirectory
@@ -56,12 +57,13 @@ these fields."""
 
 class Founding(NamedTuple):
     """The only member of the new group, the members of the old one, the highest term that is known
-    to have been in use, and the time of day."""
+    to have been in use, and the time of day. ``authority``: None keeps that of the state."""
 
     own: ServerPlace
     former: Sequence[ServerPlace]
     known_term: int
     now_ns: int
+    authority: AuthorityChoice | None = None
 
 
 def clock_term(now_ns: int) -> int:
@@ -90,6 +92,8 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     totals.trash_directory += inode_jump
     totals.snapshot = (totals.snapshot + TRASH // 2) % TRASH  # half of the cycle of these numbers
     _replace_group(state, founding, term)
+    if founding.authority is not None:
+        adopt_authority(tables, founding.authority)
     tables.put_totals()
 
 
@@ -157,5 +161,16 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
     removed = sorted({*places, *(group.removed if group else ())} - {own.server})
     tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
     fenced = list(places.values())[:FENCED_MAX]
-    first_handle = state.totals.next_handle
-    tables.recoveries.put(RecoveryRecord(term, founding.now_ns, first_handle, True, fenced))
+    first_handle, last_version = state.totals.next_handle, _highest_chunk_version(state)
+    tables.recoveries.put(
+        RecoveryRecord(term, founding.now_ns, first_handle, True, fenced, last_version)
+    )
+
+
+def _highest_chunk_version(state: State) -> int:
+    highest, after = 0, 0
+    while True:
+        some, after = state.tables.chunks.some(after, RECORDS_AT_ONCE)
+        highest = max([highest, *(chunk.version for _, chunk in some)])
+        if not after:
+            return highest

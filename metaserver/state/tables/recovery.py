@@ -13,7 +13,8 @@ class RecoveryRecord(Message):
     """A recovery has founded the group in ``term``, at the time of day ``wall_ns``.
 
     Chunks with handles below ``first_handle`` are older. While ``is_held``, their replicas are kept
-    even if no file has them. ``fenced``: the members of earlier groups.
+    even if no file has them. ``fenced``: the members of earlier groups. ``last_version``: the
+    highest version of a chunk in the state from which the group was founded.
     """
 
     term: int
@@ -21,6 +22,7 @@ class RecoveryRecord(Message):
     first_handle: int
     is_held: bool
     fenced: list[ServerPlace]
+    last_version: int = 0
 
 
 class Recoveries:

@@ -10,7 +10,7 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.new_history import ORIGIN_S, Founding, begin_new_history
+from tidefs.metaserver.state.new_history import ORIGIN_S, Founding, _apply, begin_new_history
 from tidefs.metaserver.state.versions import NEWEST
 
 OWN, OTHER = ServerPlace(1, "a", ["tcp:a:1"]), ServerPlace(2, "b", ["tcp:b:1"])
@@ -50,6 +50,21 @@ def test_versions_jump_and_what_was_equal_stays_equal(cluster):
     assert (tables.servers.group().voters, tables.servers.group().removed) == ([1], [2])
     assert tables.recoveries.holds(state.totals.next_handle - 1)
     assert not tables.recoveries.holds(state.totals.next_handle)
+
+
+def test_a_snapshot_with_the_number_of_a_lost_one_has_other_versions(cluster):
+    file = cluster.file(b"file")
+    state = founded(cluster.state)
+
+    def versions(state, number):
+        past = state.at(state.tables.history.list.numbered(number)).tables
+        inodes = [past.inodes.require(one) for one in (1, file)]
+        return [version for one in inodes for version in (one.change, one.data_version)]
+
+    number = cluster.do(CreateSnapshot(1, b"lost")).number
+    state.totals.snapshot = number - 1
+    _apply(state, CreateSnapshot(1, b"new"))
+    assert min(versions(state, number)) > max(versions(cluster.state, number))
 
 
 def test_a_later_restoration_of_one_backup_is_above_the_earlier_one(cluster):
