@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from ...fs.access.keyring import Keyring, own_folder
-from ...fs.access.tokens import Token, enrol, identify, parse_token
+from ...fs.access.tokens import Token, enrol, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
 from ...fs.messages.hello import METASERVER
@@ -17,7 +17,7 @@ from ..console import say
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster import access, data_folders
 from ..local_cluster.cluster import Cluster, free_ports
-from ..local_cluster.cluster_file import Member, compose_joined, write
+from ..local_cluster.cluster_file import compose_joined, write
 from .sources import Source, unwrapped
 
 _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
@@ -67,23 +67,6 @@ def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str
     data_folders.format_joining(folder, enrolled.cluster, metaservers)
     write(folder, file)
     return Cluster(folder, file)
-
-
-def renew_identities(
-    token: Token, addresses: Sequence[str], cluster: Cluster, members: Sequence[Member]
-) -> None:
-    """Use a token for servers that exist already, one of each role."""
-    folder = cluster.folder / access.ACCESS
-    enrolled = _enrol(addresses, token, folder)
-    wanted = [(member.role, member.server) for member in members]
-    if enrolled.cluster != cluster.file.cluster or enrolled.servers != wanted:
-        raise Failure(Exit.USAGE, f"this token is not for the servers in {cluster.folder}")
-    own = access.take_over(cluster.folder, enrolled.cluster)
-    for member in members:
-        identity = trio.run(
-            identify, access.real_ports(), own, addresses, member.role, member.server
-        )
-        access.keep_identity(cluster.member_folder(member), *identity)
 
 
 def _enrol(addresses: Sequence[str], token: Token, folder: Path) -> Enrolled:

@@ -58,9 +58,19 @@ def verify(file: Path) -> None:
     default="",
     help="For a new DIR of a closed cluster: the address of this machine for the others.",
 )
+@click.option(
+    "--new-authority",
+    is_flag=True,
+    help="Make a new certificate authority: for a backup that is older than a replacement.",
+)
 @yes_option
 def restore(
-    file: Path, folder: Path | None, config_path: str | None, address: str, yes: bool
+    file: Path,
+    folder: Path | None,
+    config_path: str | None,
+    address: str,
+    new_authority: bool,
+    yes: bool,
 ) -> None:
     """Make a new group of one metaserver from the backup FILE.
 
@@ -68,17 +78,18 @@ def restore(
     directory. All changes since the backup are lost. It is refused while a metaserver of the
     cluster runs. If it is interrupted, run it again.
     """
+    options = restoration.Options(new_authority, yes)
     if folder is not None and config_path is None:
         if address:
             check_own_address(address)
         found = trio.run(backups.verify, file)
-        lines = restoration.restore_directory(found, folder, address, yes=yes)
+        lines = restoration.restore_directory(found, folder, address, options)
     else:
         if address:
             raise click.UsageError("--address goes with DIR: a configuration file has `listen`")
         config = configuration(folder, config_path)
         found = trio.run(backups.verify, file)
-        lines = restoration.restore_configured(found, config, str(config_path), yes=yes)
+        lines = restoration.restore_configured(found, config, str(config_path), options)
     click.echo("\n".join(lines))
 
 

@@ -17,7 +17,7 @@ from ..admin.target import Target
 from ..console import table
 from ..exits import Exit, Failure
 from .cluster_set import set_
-from .recover import readmit, recover, rejoin
+from .recover import recover, reinvite, rejoin
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
@@ -211,7 +211,7 @@ def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     _tell(membership_commands.transfer(Target(source), member, timeout_ms))
 
 
-for _subcommand in (recover, rejoin, readmit):
+for _subcommand in (recover, rejoin, reinvite):
     cluster.add_command(_subcommand)
 
 

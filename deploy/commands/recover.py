@@ -1,4 +1,4 @@
-"""``tidefs cluster recover``, ``rejoin`` and ``readmit``: after the loss of most metaservers."""
+"""``tidefs cluster recover``, ``rejoin`` and ``reinvite``: after the loss of most metaservers."""
 
 import re
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from ...fs.messages.access import Access
-from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
 from ..admin.joining import split_token
@@ -64,29 +64,38 @@ def recover(folder: Path | None, config_path: str | None, yes: bool) -> None:
     click.echo("\n".join(lines))
 
 
-@click.command(short_help="Attach this machine's chunkservers to a recovered group")
+@click.command(short_help="Attach this machine to a recovered group")
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("source", metavar="[TOKEN@]HOST:PORT")
-def rejoin(folder: Path, source: str) -> None:
-    """Attach the chunkservers in DIR to the group that a recovery has made on another machine.
+@yes_option
+def rejoin(folder: Path, source: str, yes: bool) -> None:
+    """Attach DIR and its chunkservers to the group that a recovery has made on another machine.
 
     The former metaservers in DIR are stopped, and their directories are kept under other names.
+    `tidefs cluster prepare` then starts a new one.
     """
     token, addresses = split_token(source.strip())
-    click.echo("\n".join(rejoining.rejoin(folder, parse_addresses(addresses), token)))
+    click.echo("\n".join(rejoining.rejoin(folder, parse_addresses(addresses), token, yes=yes)))
 
 
-@click.command(short_help="Admit a machine again that a restored backup does not know")
+@click.command(short_help="Make a token for a machine that a recovered group does not accept")
 @click.argument("source", metavar="SOURCE")
 @click.argument("name", metavar="NAME")
-@click.argument("server", metavar="ID")
-def readmit(source: str, name: str, server: str) -> None:
-    """Invite the machine NAME with its existing chunkserver, whose ID `tidefs cluster rejoin`
-    prints there."""
-    if not re.fullmatch("[0-7][0-9a-f]{15}", server):
-        raise click.UsageError(f"{server!r} is not the id of a server: 16 hexadecimal digits")
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option("--metaserver", "has_metaserver", is_flag=True, help="It may have a metaserver.")
+def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool) -> None:
+    """Invite the machine NAME with its existing directory and chunkservers. `tidefs cluster rejoin`
+    prints this command there, with the IDs of the chunkservers."""
+    for one in ids:
+        if not re.fullmatch("[0-7][0-9a-f]{15}", one):
+            raise click.UsageError(f"{one!r} is not the id of a server: 16 hexadecimal digits")
+    servers = [(CHUNKSERVER, int(one, 16)) for one in ids]
+    if has_metaserver:
+        servers.append((METASERVER, new_server_id()))
+    if not servers:
+        raise click.UsageError("give the IDs of its chunkservers, --metaserver, or both")
     target = Target(source)
     reached_at(target)
-    access = Access(new_server_id(), name, servers=[(CHUNKSERVER, int(server, 16))])
+    access = Access(new_server_id(), name, servers=servers)
     invitation = ask(target, lambda session: let_in(session, target, access))
     click.echo(f"on {name}, once:  tidefs cluster rejoin DIR {invitation}")

@@ -34,11 +34,12 @@ ATTEMPTS = 5
 RETRY_S = 1
 PIECE_TIMEOUT_MS = 20_000
 SAY_EVERY_S = 5
-_SUMMARY_KEYS = frozenset({keys.TOTALS, keys.GROUP, keys.AUTHORITY})
+_SUMMARY_KEYS = frozenset({keys.TOTALS, keys.GROUP, keys.AUTHORITY, keys.ROTATION})
 
 
 class Backup(NamedTuple):
-    """A verified backup. ``tables`` has only the totals, the group and the authority."""
+    """A verified backup. ``tables`` has only the totals, the group, the authority and the progress
+    of its replacement."""
 
     path: Path
     header: BackupHeader

@@ -11,20 +11,22 @@ import trio
 
 from ...fs.access.authority_files import AUTHORITY
 from ...fs.access.keyring import IDENTITY
+from ...fs.access.one_request import ask_once
 from ...fs.discovery.members import LEADER, UNIX
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.access import OWNER
+from ...fs.messages.access import OWNER, GetAuthority
 from ...fs.messages.hello import CLIENT
 from ...fs.messages.places import ServerPlace
 from ...fs.messages.raft import Configuration, GetMember
 from ...fs.messages.recovery import GetLogEnd, LogEnd
 from ...fs.ports.network import Speaker
 from ...fs.tls.certificates import Authority, issue, new_key, public_half
+from ...fs.tls.network import Credentials, TlsNetwork
 from ..admin.group_view import NOT_IN_GROUP
 from ..admin.rpc_client import RpcClient, Way, run_with_client
 from ..exits import Exit, Failure
-from ..local_cluster.access import keep_identity, write_secrets
+from ..local_cluster.access import keep_identity, real_ports, write_secrets
 
 
 class Survivor(NamedTuple):
@@ -72,6 +74,18 @@ def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Wa
         yield Way(cluster, folder / IDENTITY)
 
 
+async def answers_strangers(address: str) -> bool:
+    """Whether a metaserver of a closed cluster runs at this address. One that refuses a certificate
+    closes the connection without a reason."""
+    ports = real_ports()
+    anonymous = TlsNetwork(ports.network, Credentials("", "", ""))
+    try:
+        await ask_once(ports, anonymous, address, GetAuthority())
+    except TideError:
+        return False
+    return True
+
+
 def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
     """The members at these addresses, and those that they know. Failure: a server refuses to
     answer, so it is not known whether the cluster is alive."""
@@ -84,6 +98,8 @@ def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 refusals.append(f"{address} ({error.detail})")
+            elif error.code is Code.DISCONNECTED and await answers_strangers(address):
+                refusals.append(f"{address} (it does not accept the certificate of this command)")
             return
         try:
             end = await client.ask([address], GetLogEnd())

@@ -15,6 +15,7 @@ from ...fs.ports.disk_real import RealDisk
 from ...fs.process.process import locked
 from ...fs.rpc.handshake import Identity
 from ...metaserver.state.machine import State
+from ...metaserver.state.new_authority import AuthorityChoice
 from ...metaserver.state.new_history import Founding
 from ...metaserver.storage import founding
 from ...metaserver.storage.data_folder import open_folder
@@ -23,6 +24,7 @@ from ...metaserver.storage.recovery import Recovered, recover
 from ...metaserver.storage.store import Store
 from ...metaserver.storage.store_lmdb import LmdbStores
 from ..console import say
+from .authority import Keys
 from .backups import SAY_EVERY_S, Backup, reading
 from .census import Survivor
 
@@ -54,14 +56,21 @@ class DataDirectory:
             survivor = Survivor(self._own.server, self._own.host, end.term, end, configuration)
             return Inspected(survivor, state.authority())
 
-    async def recover(self, former: Sequence[ServerPlace], known_term: int) -> int:
-        """Found a group from its own state and log; returns the term."""
+    async def recover(
+        self, former: Sequence[ServerPlace], known_term: int, keys: Keys | None
+    ) -> tuple[int, list[str]]:
+        """Found a group from its own state and log; returns the term, and a sentence if the
+        authority has changed."""
         async with self._opened() as found:
             try:
                 async with self._scratch() as scratch:
                     say(f"reading the metadata in {self._path} ...")
                     state = await founding.load_survivor(scratch, found)
-                    return await self._found(scratch, state, former, known_term)
+                    choice, changes = None, []
+                    if keys and (decision := keys.decide(state.tables)) and decision.change:
+                        choice, changes = decision.choice, [decision.change]
+                        await trio.to_thread.run_sync(keys.install, choice)
+                    return await self._found(scratch, state, former, known_term, choice), changes
             finally:
                 self._disk.remove(founding.SCRATCH)
 
@@ -70,7 +79,13 @@ class DataDirectory:
         if os.path.lexists(self._path):
             founding.check_vacant(self._disk, self._path)
 
-    async def restore(self, backup: Backup, former: Sequence[ServerPlace], known_term: int) -> int:
+    async def restore(
+        self,
+        backup: Backup,
+        former: Sequence[ServerPlace],
+        known_term: int,
+        authority: AuthorityChoice | None,
+    ) -> int:
         """Found a group from a backup; returns the term."""
         with locked(self._path, METASERVER), reading(backup.path) as reader:
             self.check_vacant()
@@ -79,7 +94,7 @@ class DataDirectory:
                 say(f"loading the backup into {self._path} ...")
                 await reader.header()
                 state = await founding.load(scratch, reader.pieces())
-                term = await self._found(scratch, state, former, known_term)
+                term = await self._found(scratch, state, former, known_term, authority)
             await founding.finish_restoration(self._disk, self._identity, self._own)
             return term
 
@@ -106,7 +121,12 @@ class DataDirectory:
             store.close()
 
     async def _found(
-        self, scratch: Store, state: State, former: Sequence[ServerPlace], known_term: int
+        self,
+        scratch: Store,
+        state: State,
+        former: Sequence[ServerPlace],
+        known_term: int,
+        authority: AuthorityChoice | None,
     ) -> int:
         said_s = trio.current_time()
 
@@ -116,5 +136,5 @@ class DataDirectory:
                 said_s = trio.current_time()
                 say(f"invalidating the cached copies of {state.totals.inodes:,} inodes ...")
 
-        plan = Founding(self._own, former, known_term, RealClock().wall_ns())
+        plan = Founding(self._own, former, known_term, RealClock().wall_ns(), authority)
         return await founding.found_group(self._disk, scratch, state, plan, progress)

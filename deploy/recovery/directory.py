@@ -1,18 +1,24 @@
 """The changes that a recovery makes to the directory of a cluster. It must be locked."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
-from ...chunkserver.disks.server_files import TERM
+from ...fs.access.keyring import IDENTITY
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...metaserver.storage import fence_mark
+from ...fs.messages.places import ServerPlace
+from ...fs.messages.remembered import FILE, Remembered
 from ..console import say
 from ..local_cluster import data_folders
+from ..local_cluster.access import ACCESS, write_secrets
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import ClusterFile, Member, write
+from ..local_cluster.folder import os_failures
 from ..local_cluster.mount_refs import keep_running
+from .authority import Keys
 from .data_directory import DataDirectory
 
 
@@ -28,21 +34,47 @@ def directory_of(cluster: Cluster, member: Member) -> DataDirectory:
 
 def has_data(cluster: Cluster, member: Member) -> bool:
     """Whether a metaserver has its data, and is not fenced."""
-    is_fenced = (data_of(cluster, member) / fence_mark.PATH).exists()
-    return not (data_folders.is_lost(cluster.member_folder(member)) or is_fenced)
+    folder = cluster.member_folder(member)
+    return not (data_folders.is_lost(folder) or data_folders.is_fenced(folder))
 
 
-def chunkserver_term(cluster: Cluster) -> int:
-    """The highest term that the chunkservers of this directory have seen."""
-    paths = [data_of(cluster, one) / TERM for one in cluster.file.of(CHUNKSERVER)]
-    return max((int(path.read_text()) for path in paths if path.exists()), default=0)
+def keys_of(cluster: Cluster) -> Keys:
+    """The authority of the directory, and its servers."""
+    members = cluster.file.members
+    servers = {(one.role, one.server): cluster.member_folder(one) / IDENTITY for one in members}
+    return Keys(cluster.file.cluster, cluster.folder / ACCESS, servers)
+
+
+def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
+    """Replace the remembered members; the servers must be stopped. All others count as removed,
+    because the new group may not know them, and a running mount could store them again."""
+    if cluster.memory_directory is None:
+        return
+    before = cluster.remembered()
+    removed = {*before.removed, *(one.server for one in before.places)}
+    after = Remembered(list(places), sorted(removed - {one.server for one in places}))
+    with os_failures(cluster.folder):
+        write_secrets(cluster.memory_directory, [(FILE, msgspec.json.encode(after) + b"\n")])
+    for member in cluster.file.of(CHUNKSERVER):
+        with suppress(OSError):  # it is missing, or the disk has failed
+            (data_of(cluster, member) / FILE).unlink()
+
+
+def start_alone(cluster: Cluster, member: Member) -> list[str]:
+    """Restart the directory with ``member`` as the only metaserver of the cluster; returns
+    sentences about the former ones."""
+    cluster.stop(say, kill=True)  # servers read addresses and get certificates at a start
+    remember_only(cluster, [cluster.place(member)])
+    kept = change_metaservers(cluster, with_sole_metaserver(cluster, member))
+    start(cluster)
+    return kept
 
 
 def with_sole_metaserver(cluster: Cluster, member: Member) -> ClusterFile:
     """The cluster file in which ``member`` is the only known metaserver."""
     file, chunkservers = cluster.file, cluster.file.of(CHUNKSERVER)
-    # Without ``elsewhere`` a file must have a chunkserver for each replica.
-    is_complete = not file.elsewhere and len(chunkservers) >= file.replicas
+    # Without ``elsewhere`` or an address, a file must have a chunkserver for each replica.
+    is_complete = bool(file.address) or len(chunkservers) >= file.replicas
     elsewhere = [] if is_complete else cluster.addresses(member)[-1:]
     sole = replace(member, joining=False, replaces=[])
     return replace(file.with_members([sole, *chunkservers]), elsewhere=elsewhere)
@@ -63,20 +95,27 @@ def change_metaservers(cluster: Cluster, file: ClusterFile) -> list[str]:
 def start(cluster: Cluster) -> None:
     """Start the servers that do not run."""
     keep_running(cluster.folder)
+    cluster.identify_commands()
     for failure in cluster.start(say).failures.values():
         raise failure
 
 
-def next_steps(source: str, addresses: Sequence[str]) -> list[str]:
-    """What the administrator does with a new group that has these addresses."""
-    tcp = [one.removeprefix("tcp:") for one in addresses if one.startswith("tcp:")]
-    rejoin = [
-        f"  on each other machine with servers:  tidefs cluster rejoin DIR {one}" for one in tcp
+def next_steps(cluster: Cluster, member: Member) -> list[str]:
+    """What the administrator does with the new group of ``member``."""
+    source = cluster.folder
+    tcp = [one[len("tcp:") :] for one in cluster.addresses(member) if one.startswith("tcp:")]
+    steps = [
+        *(("on each other machine", f"cluster rejoin DIR {one}") for one in tcp),
+        ("find damaged files", f"fsck {source} --read"),
+        ("resume garbage collection", f"backup accept {source}"),
     ]
-    return [
-        "next:",
-        *rejoin[:1],
-        f"  find damaged files:                  tidefs fsck {source} --read",
-        f"  resume garbage collection:           tidefs backup accept {source}",
-        "  add metaservers:                     tidefs invite, tidefs join, tidefs cluster add",
-    ]
+    if cluster.file.address:
+        steps += [
+            ("for a metaserver on a rejoined machine", "cluster prepare DIR"),
+            ("for a lost machine", f"invite {source} NAME --metaserver --chunkserver"),
+            ("add two metaservers", f"cluster add {source} --address A --address B"),
+        ]
+    else:
+        steps.append(("add two metaservers", f"cluster add {source}"))
+    width = max(len(what) for what, _ in steps) + 1
+    return ["next:", *(f"  {what + ':':{width}}  tidefs {command}" for what, command in steps)]

@@ -1,12 +1,10 @@
 """`tidefs cluster recover`: a new group from one surviving metaserver."""
 
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
 import trio
 
-from ...fs.access.keyring import IDENTITY
 from ...fs.errors import Code, TideError
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.places import ServerPlace
@@ -14,15 +12,20 @@ from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.rpc_client import Way
 from ..confirmation import confirm
+from ..admin.target import way_to
 from ..console import say
 from ..exits import Exit, Failure
-from ..local_cluster.access import identify_owner
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
+from ..local_cluster.processes import START_TIMEOUT_MS
 from . import directory
+from .authority import Keys
 from .census import Survivor, addresses_of, as_owner, find_running
+from .chunkserver_terms import chunkserver_term
 from .data_directory import DataDirectory
+
+POLL_S = 0.1
 
 
 def recover_directory(folder: Path, *, yes: bool) -> list[str]:
@@ -39,17 +42,15 @@ def recover_directory(folder: Path, *, yes: bool) -> list[str]:
         else:
             _check_needed(chosen, survivors)
             confirm(_consequences(chosen), yes=yes)
-            cluster.stop(say, kill=True, only=[one.name for one in members.values()])
+            cluster.stop(say, kill=True)
             former = [*map(cluster.place, members.values()), *_places(survivors)]
-            known_term = max(directory.chunkserver_term(cluster), *(one.term for one in survivors))
-            term = trio.run(directory.directory_of(cluster, member).recover, former, known_term)
-            done = [f"{member.name} is the only member of a new group, in term {term}"]
-        cluster.stop(say, kill=True, only=[one.name for one in members.values() if one != member])
-        done += directory.change_metaservers(
-            cluster, directory.with_sole_metaserver(cluster, member)
-        )
-        directory.start(cluster)
-    return [*done, *directory.next_steps(str(folder), cluster.addresses(member))]
+            former += cluster.remote_members()
+            known_term = max(chunkserver_term(cluster), *(one.term for one in survivors))
+            data, keys = directory.directory_of(cluster, member), directory.keys_of(cluster)
+            term, changes = trio.run(data.recover, former, known_term, keys)
+            done = [f"{member.name} is the only member of a new group, in term {term}", *changes]
+        done += directory.start_alone(cluster, member)
+    return [*done, *directory.next_steps(cluster, member)]
 
 
 def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> list[str]:
@@ -57,7 +58,7 @@ def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> lis
     data = DataDirectory(config.data, config.cluster, config.own_place)
     chosen, authority = trio.run(data.inspect)
     if _is_recovered(chosen):
-        done = f"{chosen.name} is the only member of a recovered group already"
+        done = [f"{chosen.name} is the only member of a recovered group already"]
     else:
         places = [*config.places, *chosen.configuration.places]
         with as_owner(config.cluster, authority) as way:
@@ -65,9 +66,18 @@ def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> lis
         _check_needed(chosen, survivors)
         confirm(_consequences(chosen), yes=yes)
         known_term = max(one.term for one in survivors)
-        term = trio.run(data.recover, [*places, *_places(survivors)], known_term)
-        done = f"{chosen.name} is the only member of a new group, in term {term}"
-    return [done, *configured_steps(config, path)]
+        former = [*places, *_places(survivors)]
+        term, changes = trio.run(data.recover, former, known_term, configured_keys(config))
+        done = [f"{chosen.name} is the only member of a new group, in term {term}", *changes]
+    return [*done, *configured_steps(config, path)]
+
+
+def configured_keys(config: MetaserverConfig) -> Keys | None:
+    """The authority and the identity of a metaserver with a configuration file, if it has any."""
+    if not config.identity:
+        return None
+    servers = {(METASERVER, config.server): Path(config.identity)}
+    return Keys(config.cluster, Path(config.access or config.identity), servers)
 
 
 def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
@@ -82,8 +92,20 @@ def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
     ]
 
 
+async def _wait_started(cluster: Cluster) -> None:
+    """A metaserver that a supervisor has just started neither answers nor can be inspected."""
+    names = {member.name for member in cluster.file.of(METASERVER)}
+    with trio.move_on_after(START_TIMEOUT_MS / 1000):
+        while True:
+            running = names.intersection(cluster.running())
+            if all((cluster.folder_of(name) / "ready").exists() for name in running):
+                return
+            await trio.sleep(POLL_S)
+
+
 def _survivors(cluster: Cluster) -> list[Survivor]:
     """The members that answer, and the stopped ones in the directory."""
+    trio.run(_wait_started, cluster)
     running, stopped = cluster.running(), []
     for member in cluster.file.of(METASERVER):
         if member.name not in running and directory.has_data(cluster, member):
@@ -94,10 +116,8 @@ def _survivors(cluster: Cluster) -> list[Survivor]:
                     raise
                 say(f"{member.name} counts as lost: {error.detail}")
     addresses = [*cluster.metaserver_addresses(), *addresses_of(_places(stopped))]
-    with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
-        if cluster.file.secured:
-            identify_owner(cluster.folder, cluster.file.cluster, Path(name))
-        answering = find_running(Way(cluster.file.cluster, Path(name) / IDENTITY), addresses)
+    cluster.identify_commands()
+    answering = find_running(way_to(cluster), addresses)
     return [*answering, *(one for one in stopped if one.configuration.voters)]
 
 

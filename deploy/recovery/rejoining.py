@@ -1,73 +1,151 @@
-"""`tidefs cluster rejoin`: attaches the chunkservers of another machine to a recovered group."""
+"""`tidefs cluster rejoin`: attaches the directory of another machine to a recovered group."""
 
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+import trio
 from msgspec.structs import replace
 
-from ...fs.access.keyring import IDENTITY
-from ...fs.access.tokens import Token
+from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.access.identity_files import PINS
+from ...fs.access.keyring import Keyring, credentials_in
+from ...fs.access.tokens import FINGERPRINT_BYTES, Token, enrol, identify
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.raft import MemberStatus
+from ...fs.tls.certificates import fingerprint
+from ...fs.tls.signatures import is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.group_view import GroupObserver
-from ..admin.joining import renew_identities
 from ..admin.rpc_client import RpcClient, Way, run_with_client
+from ..admin.target import way_to
 from ..console import count, say
 from ..exits import Exit, Failure
-from ..local_cluster.access import identify_owner
+from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
+from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked, os_failures
 from . import directory
+from .authority import trusted_in
+from .census import answers_strangers
+from .chunkserver_terms import chunkserver_term
+from .question import confirm
+
+_OTHER_AUTHORITY = [
+    "This machine will trust the certificate authority of that group in place of its own.",
+    "- If the backup is older than a replacement of the authority, and the restore has not reported"
+    " a new or newer authority, the retired key is valid in that group. Then first run `tidefs"
+    " access remove` for each retired machine and `tidefs access replace-authority --force` there.",
+]
 
 
-def rejoin(folder: Path, addresses: Sequence[str], token: Token | None) -> list[str]:
+def rejoin(folder: Path, addresses: Sequence[str], token: Token | None, *, yes: bool) -> list[str]:
     """Retire the former metaservers of a directory, and restart its chunkservers for the group at
-    these addresses. ``token``: for a machine that the group does not know."""
+    these addresses. ``token``: for a machine that the group does not accept."""
     folder = open_cluster(folder).folder
     with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
         cluster = open_cluster(folder)
-        chunkservers = cluster.file.of(CHUNKSERVER)
-        if not chunkservers:
-            raise Failure(
-                Exit.USAGE,
-                f"{folder} has no chunkserver: stop it with `tidefs down {folder}`, and delete it",
-            )
-        if token is not None:
-            renew_identities(token, addresses, cluster, chunkservers)
-        _check_replaced(cluster, _leader(cluster, addresses))
+        if token is None:
+            leader = _check_accepted(cluster, addresses)
+        else:
+            leader = _use_token(cluster, addresses, token, yes=yes)
         cluster.stop(say, kill=True)
+        chunkservers = cluster.file.of(CHUNKSERVER)
+        directory.remember_only(cluster, leader.configuration.places)
         file = replace(cluster.file.with_members(chunkservers), elsewhere=list(addresses))
         kept = directory.change_metaservers(cluster, file)
         directory.start(cluster)
     running = count(len(chunkservers), "chunkserver runs", "chunkservers run")
-    return [*kept, f"{folder}: {running} for the group at {', '.join(addresses)}"]
+    lines = [*kept, f"{folder}: {running} for the group at {', '.join(addresses)}"]
+    if cluster.file.address and kept:
+        lines.append(f"to have a metaserver here again:  tidefs cluster prepare {folder}")
+    return lines
 
 
-def _leader(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
+def _leader(cluster: Cluster, way: Way, addresses: Sequence[str]) -> MemberStatus:
+    """That of a group which has replaced the one of the directory."""
+
     async def ask(client: RpcClient) -> MemberStatus:
         leader = (await GroupObserver(client, [], addresses).wait_leader()).leader
         assert leader is not None
         assert leader.status is not None
         return leader.status
 
-    with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
-        if cluster.file.secured:
-            identify_owner(cluster.folder, cluster.file.cluster, Path(name))
-        try:
-            return run_with_client(Way(cluster.file.cluster, Path(name) / IDENTITY), ask)
-        except TideError as error:
-            if error.code is not Code.ACCESS_DENIED:
-                raise
-    server = server_name(ServerId(cluster.file.of(CHUNKSERVER)[0].server))
+    leader = run_with_client(way, ask)
+    _check_replaced(cluster, leader)
+    return leader
+
+
+def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
+    """The leader; Failure if this machine needs a token."""
+    cluster.identify_commands()
+    try:
+        leader = _leader(cluster, way_to(cluster), addresses)
+    except TideError as error:
+        is_refused = error.code is Code.ACCESS_DENIED
+        if not is_refused and not any(trio.run(answers_strangers, one) for one in addresses):
+            raise
+        why = (
+            "this machine and that group do not accept each other: the machine has joined after the"
+            " backup, or has another certificate authority"
+        )
+    else:
+        key = trusted_in(cluster.folder / access.ACCESS).key
+        if not key or any(is_key_of(one, key) for one in trusted_in(cluster.identity).authorities):
+            return leader
+        why = f"{cluster.folder} has the key of a certificate authority that was replaced"
+    words = [server_name(ServerId(one.server)) for one in cluster.file.of(CHUNKSERVER)]
+    has_metaserver = bool(cluster.file.of(METASERVER)) or not words
+    words += ["--metaserver"] * has_metaserver
+    option = "" if has_metaserver else " (and --metaserver, if it is to have one)"
     raise Failure(
         Exit.LACKING,
-        "the group does not know this machine, which may have joined after the backup. On the"
-        f" machine of the metaserver, run: tidefs cluster readmit DIR NAME {server}",
+        f"{why}. On the machine of the metaserver, with the name of this machine{option}, run:"
+        f" tidefs cluster reinvite DIR NAME {' '.join(words)}",
     )
+
+
+def _use_token(
+    cluster: Cluster, addresses: Sequence[str], token: Token, *, yes: bool
+) -> MemberStatus:
+    """Replace all identities in the directory by those of an invited machine; returns the leader.
+    Nothing in the directory changes before the group has issued all of them."""
+    name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
+    keys, ports = cluster.folder / access.ACCESS, access.real_ports()
+    before = trusted_in(keys)
+    known = [fingerprint(one)[:FINGERPRINT_BYTES] for one in before.authorities]
+    if known != [token.fingerprint] or before.is_pinned:
+        confirm(_OTHER_AUTHORITY, yes=yes)
+    with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as temporary:
+        enrolled = trio.run(enrol, ports, addresses, token, Keyring(Path(temporary)))
+        wanted = {(member.role, member.server) for member in chunkservers}
+        if enrolled.cluster != name or not wanted <= set(enrolled.servers):
+            raise Failure(
+                Exit.USAGE,
+                f"this token is not for the servers in {cluster.folder}: `tidefs cluster rejoin`"
+                " without a token prints the command that makes one",
+            )
+        machine = Path(temporary) / name
+        leader = _leader(cluster, Way(name, machine), addresses)
+        own = credentials_in(machine)
+        issued = [
+            trio.run(identify, ports, own, addresses, one.role, one.server) for one in chunkservers
+        ]
+        files = [(path.name, path.read_bytes()) for path in sorted(machine.iterdir())]
+    cluster.stop(say, kill=True)
+    with os_failures(cluster.folder):
+        if before.key:  # it may be the last copy
+            former = [(AUTHORITY, b"".join(before.authorities)), (AUTHORITY_KEY, before.key)]
+            access.write_secrets(keys / "removed", former)
+        (keys / AUTHORITY_KEY).unlink(missing_ok=True)
+        for place in (keys, keys / name, cluster.identity):
+            (place / PINS).unlink(missing_ok=True)
+        access.write_secrets(keys / name, files)
+        access.take_over(cluster.folder, name)
+        for member, identity in zip(chunkservers, issued, strict=True):
+            access.keep_identity(cluster.member_folder(member), *identity)
+    return leader
 
 
 def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
@@ -80,7 +158,7 @@ def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
                 f"{member.name} in {cluster.folder} is a member of that group, so this machine need"
                 " not rejoin",
             )
-    if leader.term < max(FIRST_TERM, directory.chunkserver_term(cluster)):
+    if leader.term < max(FIRST_TERM, chunkserver_term(cluster)):
         raise Failure(
             Exit.USAGE,
             "that group is not the result of the latest recovery: give the address that `tidefs"

@@ -2,38 +2,51 @@
 
 from collections.abc import Iterable
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 from msgspec.structs import replace
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import RealClock
 from ...metaserver.config import MetaserverConfig
 from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
-from ..local_cluster import access, data_folders
+from ..local_cluster import data_folders
 from ..local_cluster.cluster import Cluster, free_ports, make_folder, open_cluster, resolved
 from ..local_cluster.cluster_file import FORMAT_VERSION, ClusterFile, Member, new_server_id, write
 from ..local_cluster.folder import MEMBERS_LOCK_FILE, find_cluster, locked
 from . import directory
+from .authority import Decision, Keys
 from .backups import Backup, time_of_day
 from .census import addresses_of, as_owner, find_running
+from .chunkserver_terms import chunkserver_term
 from .data_directory import DataDirectory
-from .recovering import configured_steps
+from .recovering import configured_keys, configured_steps
 
 FIRST_NAME = "meta-1"
+_SAME_AUTHORITY = (
+    "The certificate authority is that of the backup. If it was replaced since then, its retired"
+    " key becomes valid again, unless you add --new-authority."
+)
 
 
-def restore_directory(backup: Backup, folder: Path, address: str, *, yes: bool) -> list[str]:
+class Options(NamedTuple):
+    """``new_authority``: in place of that in the backup. ``yes``: do not ask."""
+
+    new_authority: bool
+    yes: bool
+
+
+def restore_directory(backup: Backup, folder: Path, address: str, options: Options) -> list[str]:
     """Restore into the directory of a cluster or into a new one, and start its servers."""
     folder = resolved(folder)
     exists = find_cluster(folder)
     cluster = open_cluster(folder) if exists else _new_cluster(backup, folder, address)
     _check_directory(backup, cluster, address)
     _check_all_lost(backup, cluster.metaserver_addresses())
-    confirm(_consequences(backup), yes=yes)
+    decision = _agree(backup, directory.keys_of(cluster), options)
     with locked(make_folder(folder), say):
         if not find_cluster(folder):
             write(folder, cluster.file)  # from now on it is a directory that has lost its data
@@ -48,25 +61,24 @@ def restore_directory(backup: Backup, folder: Path, address: str, *, yes: bool) 
             cluster.place(member),
         )
         former = [*backup.header.members, *map(cluster.place, cluster.file.of(METASERVER))]
-        term = trio.run(data.restore, backup, former, directory.chunkserver_term(cluster))
-        if (authority := backup.tables.accesses.authority()) is not None:
-            secrets = [(AUTHORITY_KEY, authority[1]), (AUTHORITY, authority[0])]
-            access.write_secrets(folder / access.ACCESS, secrets)
-        cluster.stop(say, kill=True)  # chunkservers read the addresses of metaservers at a start
-        kept = directory.change_metaservers(
-            cluster, directory.with_sole_metaserver(cluster, member)
-        )
-        directory.start(cluster)
+        former += cluster.remote_members()
+        choice = None if decision is None else decision.choice
+        term = trio.run(data.restore, backup, former, chunkserver_term(cluster), choice)
+        if choice is not None:
+            cluster.stop(say, kill=True)
+            directory.keys_of(cluster).install(choice)
+        kept = directory.start_alone(cluster, member)
     done = f"{member.name} has the restored metadata, as a new group of one in term {term}"
-    return [done, *kept, *directory.next_steps(str(folder), cluster.addresses(member))]
+    return [done, *kept, *directory.next_steps(cluster, member)]
 
 
 def restore_configured(
-    backup: Backup, config: MetaserverConfig, path: str, *, yes: bool
+    backup: Backup, config: MetaserverConfig, path: str, options: Options
 ) -> list[str]:
     """Restore into the empty data directory that a configuration file names."""
     _check_cluster(backup, config.cluster, path)
-    if backup.tables.accesses.authority() is not None and not config.identity:
+    keys = configured_keys(config)
+    if backup.tables.accesses.authority() is not None and keys is None:
         raise Failure(
             Exit.CONFIG,
             f"the backup is of a closed cluster, and {path} has no `identity`: `tidefs access"
@@ -75,10 +87,26 @@ def restore_configured(
     data = DataDirectory(config.data, config.cluster, config.own_place)
     data.check_vacant()
     _check_all_lost(backup, addresses_of(config.places))
-    confirm(_consequences(backup), yes=yes)
-    term = trio.run(data.restore, backup, [*config.places, *backup.header.members], 0)
+    decision, choice = _agree(backup, keys, options), None
+    if keys is not None and decision is not None:
+        keys.install(choice := decision.choice)
+    term = trio.run(data.restore, backup, [*config.places, *backup.header.members], 0, choice)
     done = f"{config.data} has the restored metadata, as a new group of one in term {term}"
     return [done, *configured_steps(config, path)]
+
+
+def _agree(backup: Backup, keys: Keys | None, options: Options) -> Decision | None:
+    """Ask the question; returns the authority of the new group, if it has one."""
+    decision = keys.decide(backup.tables, wants_new=options.new_authority) if keys else None
+    lines = _consequences(backup)
+    if decision is not None:
+        lines.append(f"- {decision.change or _SAME_AUTHORITY}")
+    elif options.new_authority:
+        raise Failure(
+            Exit.USAGE, "the backup is of a cluster that is open to everybody: omit --new-authority"
+        )
+    confirm(lines, yes=options.yes)
+    return decision
 
 
 def _new_cluster(backup: Backup, folder: Path, address: str) -> Cluster:
@@ -133,13 +161,11 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
                 " use `tidefs up` or `tidefs cluster recover`. If the data is unusable, stop the"
                 f" server and move {directory.data_of(cluster, member)} away",
             )
-    own, saved = access.authority(folder), backup.tables.accesses.authority()
-    is_same = saved is not None and (not own or saved[0].decode() in own)
-    if is_same != file.secured:
+    if (backup.tables.accesses.authority() is not None) != file.secured:
         raise Failure(
             Exit.FOREIGN,
-            f"the servers in {folder} do not have the certificate authority that {backup.path} has:"
-            " use a backup that was made after the cluster was closed, or its authority replaced",
+            f"only one of {folder} and {backup.path} has a certificate authority: use a backup that"
+            " was made after the cluster was closed, or restore into a new directory",
         )
 
 

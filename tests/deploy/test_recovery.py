@@ -163,7 +163,9 @@ def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster
     assert (fresh / "created").stat().st_ino > lost_inode + (1 << 30)
 
     report = json.loads(call("fsck", folder, "--read", "--json", check=False).stdout)
-    assert [one["thing"].partition(" of ")[2] for one in report["findings"]] == ["/deleted"]
+    found = {one["thing"].rpartition(" ")[2]: one["reason"] for one in report["findings"]}
+    assert sorted(found) == ["/deleted", "/patched"]
+    assert "newer than the recovered metadata" in found["/patched"]
     (fresh / "kept").unlink()
     wait_until(lambda: says("found 2 chunks", "status", folder))
     assert newer <= chunk_files(folder)
@@ -172,6 +174,7 @@ def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster
     call("backup", "accept", folder, "--yes")
     wait_until(lambda: len(chunk_files(folder)) == 2)
     assert has(fresh / "created", data)
+    assert not says("/patched", "fsck", folder)
 
 
 @pytest.mark.mount
@@ -216,7 +219,7 @@ def test_a_closed_cluster_is_restored_twice_on_new_machines(stage):
     call("up", one, check=False)
     wait_until((one / "meta-1" / "data" / "fenced").exists)
     said = call("cluster", "rejoin", late, address, check=False).stderr
-    said = call("cluster", "readmit", two, "late", re.search(r"NAME (\w+)", said)[1]).stdout
+    said = call("cluster", "reinvite", two, "late", re.search(r"NAME (\w+)", said)[1]).stdout
     call("cluster", "rejoin", late, re.search(r"rejoin DIR (\S+)", said)[1])
     wait_until(lambda: call("chunkserver", "list", two).stdout.count(" up ") == 2)
     refused(Exit.LACKING, "key of the cluster", "backup", "create", late, stage / "denied")

@@ -1,0 +1,216 @@
+"""Recovery together with several machines, a replaced authority and the supervisor. Each machine is
+a directory with servers on the loopback."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+
+import pytest
+import trio
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.recovery import backups
+from tidefs.fs.messages.authority import Phase
+from tidefs.tests.conftest import TIDEFS, LiveCluster, call
+from tidefs.tests.deploy.test_recovery import CHUNKED, has, lose, refused, says, write
+from tidefs.tests.deploy.test_supervision import service  # noqa: F401
+from tidefs.tests.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.mount, pytest.mark.timeout(600)]
+
+BOTH = "--metaserver", "--chunkserver"
+DATA = os.urandom(CHUNKED)
+
+
+def found(pattern, done):
+    return re.search(pattern, done.stdout + done.stderr)[1]
+
+
+def join(source, directory, *roles):
+    return call(
+        "join", found(r"join (\S+) DIR", call("invite", source, directory.name, *roles)), directory
+    )
+
+
+def add(source, *waiting):
+    call(
+        "cluster",
+        "add",
+        source,
+        *(f"--address={found(r'--address ([0-9.:]+)', one)}" for one in waiting),
+    )
+
+
+def founder(stage):
+    """A closed cluster with one file."""
+    call("up", alpha := stage / "alpha", "--chunkservers", 1, "--address", "127.0.0.1")
+    (point := stage / "mnt").mkdir()
+    call("mount", alpha, point)
+    write(point / "file", DATA)
+    call("umount", point)
+    return alpha
+
+
+def check_file(source):
+    call("mount", source, point := source.parent / "mnt")
+    wait_until(lambda: has(point / "file", DATA))
+    call("umount", point)
+
+
+def rejoin_with_token(directory, group, address):
+    done = call("cluster", "rejoin", directory, address, check=False)
+    assert done.returncode == Exit.LACKING, done.stderr
+    words = found(r"reinvite DIR NAME (.*)", done).split()
+    words += ["--metaserver"] * ("--metaserver" not in words)
+    token = found(r"rejoin DIR (\S+)", call("cluster", "reinvite", group, directory.name, *words))
+    refused(Exit.USAGE, "retired key", "cluster", "rejoin", directory, token)
+    call("cluster", "rejoin", directory, token, "--yes")
+
+
+def replace_authority(source):
+    """It ends only if every server and machine has a key that the group accepts."""
+    call("access", "replace-authority", source, "--yes")
+
+
+def authority(directory):
+    return (directory / "access" / "authority.pem").read_text()
+
+
+def wait_chunkservers(source, number):
+    wait_until(lambda: call("chunkserver", "list", source).stdout.count(" up ") == number)
+
+
+def test_the_group_grows_again_in_its_directories_under_a_supervisor(stage, service):  # noqa: F811
+    alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
+    add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, *BOTH))
+    replace_authority(alpha)
+    wait_until(lambda: says("are the same after", "cluster", "status", alpha, "--verify"))
+    call("down", alpha, "--force")
+    call("down", gamma, "--force")
+    shutil.rmtree(gamma)
+    service.start(LiveCluster(beta))
+    wait_until(lambda: says("--yes", "cluster", "recover", beta))
+    done = call("cluster", "recover", beta, "--yes")
+    assert "cluster prepare" in done.stdout
+    assert (authority(beta), (beta / "access/authority.key").exists()) == (authority(alpha), False)
+    assert service.end(signal.SIGTERM) == 0
+    call("up", beta)
+
+    service.start(LiveCluster(alpha))
+    service.wait_for("meta-1 is fenced")
+    assert says(f"tidefs cluster rejoin {alpha}", "status", alpha)
+    call("cluster", "rejoin", alpha, found(r"rejoin DIR (\S+)", done))
+    for one in (alpha, beta):
+        assert open_cluster(one).remembered().addresses() == [
+            "tcp:" + found(r"rejoin DIR (\S+)", done)
+        ]
+    add(beta, call("cluster", "prepare", alpha), join(beta, gamma, *BOTH))
+    lost = found(
+        r"([0-9a-f]{16}) .* down ",
+        wait_until(
+            lambda: (
+                (listed := call("chunkserver", "list", beta, check=False))
+                and " down " in listed.stdout
+                and listed
+            )
+        ),
+    )
+    call("chunkserver", "remove", beta, lost)
+    replace_authority(gamma)
+    call("backup", "create", gamma, file := stage / "backup")
+
+    for one in (beta, gamma):
+        call("down", one, "--force")
+    (alpha / "meta-1/data").rename(stage / "lost")
+    os.kill(int((alpha / "meta-1/pid").read_text()), signal.SIGKILL)
+    done = call("backup", "restore", file, alpha, "--yes")
+    for one in (beta, gamma):
+        call("cluster", "rejoin", one, found(r"rejoin DIR (\S+)", done))
+    add(alpha, *(call("cluster", "prepare", one) for one in (beta, gamma)))
+    call("backup", "accept", alpha, "--yes")
+    replace_authority(beta)
+    wait_until(lambda: says(": healthy", "status", alpha))
+    check_file(gamma)
+
+
+def test_a_backup_from_before_a_replacement_does_not_revive_the_retired_key(stage):
+    alpha, beta, retired = founder(stage), stage / "beta", stage / "retired"
+    join(alpha, beta, "--chunkserver")
+    join(alpha, retired, "--metaserver")
+    unused = found(r"join (\S+) DIR", call("invite", alpha, "unused", "--chunkserver"))
+    call("backup", "create", alpha, file := stage / "backup")
+    old = authority(alpha)
+    call("down", retired)
+    call("access", "remove", alpha, "retired")
+    replace_authority(alpha)
+    new = authority(alpha)
+    lose(LiveCluster(alpha), "meta-1")
+
+    done = call("backup", "restore", file, alpha, "--yes")
+    assert "newer than the metadata" in done.stderr
+    assert authority(alpha) == new != old
+    wait_chunkservers(alpha, 2)
+    refused(
+        Exit.LACKING, "reinvite", "cluster", "rejoin", retired, found(r"rejoin DIR (\S+)", done)
+    )
+    assert "unused" not in call("access", "list", alpha).stdout
+    assert call("join", unused, stage / "unused", check=False).returncode
+    check_file(beta)
+
+    lose(LiveCluster(alpha), "meta-1")
+    restore = "backup", "restore", file, stage / "new", "--address", "127.0.0.2"
+    refused(Exit.USAGE, "retired key becomes valid again", *restore)
+    done = call("backup", "restore", file, beta, "--yes")  # it has the authority, but not its key
+    assert authority(beta) not in (old, new)
+    rejoin_with_token(alpha, beta, found(r"rejoin DIR (\S+)", done))
+    wait_chunkservers(beta, 2)
+    lose(LiveCluster(beta), "meta-1")
+
+    done = call(*restore, "--new-authority", "--yes")
+    assert authority(stage / "new") not in (old, new)
+    for one in (alpha, beta):
+        rejoin_with_token(one, stage / "new", found(r"rejoin DIR (\S+)", done))
+    add(stage / "new", *(call("cluster", "prepare", one) for one in (alpha, beta)))
+    call("access", "remove", stage / "new", "retired")
+    replace_authority(alpha)
+    check_file(beta)
+
+
+@pytest.mark.parametrize("command", ["recover", "restore"])
+def test_a_replacement_that_is_in_progress_is_completed(stage, command):
+    alpha, beta, gamma, file = founder(stage), stage / "beta", stage / "gamma", stage / "backup"
+    add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
+    join(alpha, offline := stage / "offline", "--chunkserver")
+    call("down", offline)
+    old = authority(alpha)
+    with subprocess.Popen([*TIDEFS, "access", "replace-authority", alpha, "--yes"]) as waiting:
+        try:
+            wait_until(lambda: all((one / "access/pins").exists() for one in (beta, gamma)))
+        finally:
+            waiting.kill()
+    call("backup", "create", alpha, file)
+    assert trio.run(backups.verify, file).tables.key_records.rotation().phase is Phase.PINNING
+    refused(Exit.BUSY, "alive", "backup", "restore", file, stage / "new", "--address", "127.0.0.2")
+    for one in (alpha, gamma):
+        call("down", one, "--force")
+    if command == "restore":
+        lose(LiveCluster(beta), "meta-1")
+        done = call("backup", "restore", file, beta, "--yes")
+    else:
+        wait_until(lambda: says("--yes", "cluster", "recover", beta))
+        done = call("cluster", "recover", beta, "--yes")
+    assert "is completed" in done.stdout + done.stderr
+    assert authority(beta) != old
+    address = found(r"rejoin DIR (\S+)", done)
+    rejoin_with_token(alpha, beta, address)
+    call("cluster", "rejoin", offline, address)  # its key is recorded
+    if command == "restore":  # it has pinned the keys of the lost metaservers
+        rejoin_with_token(gamma, beta, address)
+    else:
+        call("cluster", "rejoin", gamma, address)
+    add(beta, *(call("cluster", "prepare", one) for one in (alpha, gamma)))
+    wait_chunkservers(beta, 3)
+    replace_authority(gamma)
+    check_file(offline)
