@@ -8,7 +8,8 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ...fs.access.identity_files import PINS
+from ...fs.access.identity_files import PINS, IdentityFiles
+from ...fs.access.identity_network import IdentityNetwork
 from ...fs.access.keyring import Keyring, credentials_in
 from ...fs.access.tokens import FINGERPRINT_BYTES, Token, enrol, identify
 from ...fs.errors import Code, TideError
@@ -52,6 +53,8 @@ def rejoin(folder: Path, addresses: Sequence[str], token: Token | None, *, yes: 
             leader = _use_token(cluster, addresses, token, yes=yes)
         cluster.stop(say, kill=True)
         chunkservers = cluster.file.of(CHUNKSERVER)
+        if not chunkservers:
+            _renew_machine(cluster, addresses)
         directory.remember_only(cluster, leader.configuration.places)
         file = replace(cluster.file.with_members(chunkservers), elsewhere=list(addresses))
         kept = directory.change_metaservers(cluster, file)
@@ -104,6 +107,18 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
         f"{why}. On the machine of the metaserver, with the name of this machine{option}, run:"
         f" tidefs cluster reinvite DIR NAME {' '.join(words)}",
     )
+
+
+def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
+    """Renew the identity of an invited machine that has no server left to do that."""
+    machine = cluster.folder / access.ACCESS / cluster.file.cluster
+    if not machine.exists():
+        return
+    network = IdentityNetwork(access.real_ports(), IdentityFiles(machine, machine))
+    for address in addresses:
+        if refusal := trio.run(network.renew_anonymously, address):
+            raise refusal
+    access.take_over(cluster.folder, cluster.file.cluster)
 
 
 def _use_token(
