@@ -10,9 +10,8 @@ from ...fs.messages.hello import METASERVER
 from ...fs.messages.places import ServerPlace
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
-from ..admin.rpc_client import Way
-from ..confirmation import confirm
 from ..admin.target import way_to
+from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
