@@ -22,6 +22,7 @@ from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.group_view import GroupObserver
 from ..admin.rpc_client import RpcClient, Way, run_with_client
 from ..admin.target import way_to
+from ..confirmation import confirm
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster import access
@@ -31,7 +32,6 @@ from . import directory
 from .authority import trusted_in
 from .census import answers_strangers
 from .chunkserver_terms import chunkserver_term
-from .question import confirm
 
 _OTHER_AUTHORITY = [
     "This machine will trust the certificate authority of that group in place of its own.",
