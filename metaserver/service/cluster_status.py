@@ -51,6 +51,7 @@ def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
     """For `tidefs status`. ``limited``: the access of the machine that asks is limited."""
     totals, trash = leader.state.totals, leader.state.tables.trash
     found = alerts(leader, limited=limited)
+    notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader, view)]
     return Status(
         cluster=totals.cluster,
         term=leader.term,
@@ -65,7 +66,7 @@ def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
         problems=[alert.sentence() for alert in found if alert.severity != NOTICE],
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,
-        notes=[*_notes(leader, view), *(one.sentence() for one in found if one.severity == NOTICE)],
+        notes=notes + [one.sentence() for one in found if one.severity == NOTICE],
         snapshot_bytes=leader.state.tables.history.space.of(TOTAL),
         trash_bytes=trash.stored_bytes(),
         alerts=found,
@@ -73,11 +74,15 @@ def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
     )
 
 
-def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
-    """What is worth knowing, and no problem."""
+def _all_quota_notes(leader: Leader) -> Iterator[str]:
+    """The quotas that are nearly used. These notes name volumes and users."""
     for volume in leader.state.volumes():
         yield from _quota_notes(volume)
     yield from owner_notes(leader.state.tables, QUOTA_NEARLY_USED)
+
+
+def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
+    """What is worth knowing, and no problem."""
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until room is needed"
     yield from draining.notes(leader)

@@ -1,8 +1,10 @@
 """What a machine with limited access sees of the health checks."""
 
+from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.disks import FAILED, DiskStatus, ReportDisks
 from tidefs.fs.messages.health import WARNING
 from tidefs.fs.messages.meta import GetStatus
+from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.metaserver.service.health import checks
 from tidefs.metaserver.state.tables.key_records import KeyRecords, Rotation
 from tidefs.tests.metaserver.live import FakeChunkserver
@@ -24,3 +26,9 @@ async def test_a_limited_machine_learns_no_disk_and_no_retired_machine(server, m
     limited = await (await server.reach("one user")).call(GetStatus())
     assert not any(word in repr(limited) for word in ("secret", "AUTHORITY"))
     assert [one.severity for one in limited.alerts if one.name == "DISK_FAILED"] == [WARNING]
+
+
+async def test_a_limited_machine_learns_no_quota_of_others(server):  # noqa: F811
+    await server.owner.change(SetVolume(ROOT, Settings(inodes_max=1)))
+    assert "volume root is nearly full" in repr(await server.owner.call(GetStatus()))
+    assert "nearly full" not in repr(await (await server.reach("one user")).call(GetStatus()))
