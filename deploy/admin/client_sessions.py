@@ -23,14 +23,15 @@ async def list_sessions(leader: LeaderClient) -> list[ClientSession]:
 
 
 def sessions_named(sessions: Sequence[ClientSession], word: str) -> list[ClientSession]:
-    """The session with this id, or all of this access name or host. Failure(WRONG): none.
+    """The session with this id, or all of this access name, address or host. Failure(WRONG): none.
 
-    A client chooses its host name itself. So an id or an access name never matches a host.
+    A client chooses its host name itself. So the other forms take precedence.
     """
     if word.isascii() and word.isdigit():
         found = [one for one in sessions if str(one.session) == word]
     else:
         found = [one for one in sessions if one.access == word]
+        found = found or [one for one in sessions if word in _address_forms(one.address)]
         found = found or [one for one in sessions if one.host == word]
     if not word or not found:
         raise Failure(
@@ -39,6 +40,12 @@ def sessions_named(sessions: Sequence[ClientSession], word: str) -> list[ClientS
             " clients list`",
         )
     return found
+
+
+def _address_forms(address: str) -> set[str]:
+    """An address with and without its port."""
+    bare = address.removeprefix("tcp:")
+    return {address, bare, bare.rpartition(":")[0].strip("[]")}
 
 
 async def evict_sessions(

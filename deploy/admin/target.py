@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from ...client.fuse import mountinfo
 from ...fs.access.keyring import Keyring, own_folder
 from ...fs.discovery.remembered import MemberMemory, remembered_in
 from ...fs.ids import ServerId, server_name
@@ -27,6 +28,7 @@ class Target:
     """The SOURCE of a command. ``cluster`` is None when it consists of addresses."""
 
     def __init__(self, text: str) -> None:
+        text = _source_of_mount(text) or text
         source = parse_source(text)
         self.cluster = None if source.folder is None else open_cluster(source.folder)
         self.addresses: list[str] = source.addresses
@@ -110,6 +112,13 @@ class Target:
         Failure(USAGE) when there is none, or more than one.
         """
         return self.servers(METASERVER).find(word, known, "is not a metaserver of this group")
+
+
+def _source_of_mount(point: str) -> str:
+    """The SOURCE of the TideFS mount on a path; empty: there is none. The mount is not accessed,
+    because it waits while its servers are down."""
+    mount = mountinfo.mount_at(os.path.abspath(point)) if point else None
+    return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.ours else ""
 
 
 def with_names(cluster: Cluster, text: str) -> str:

@@ -49,9 +49,9 @@ def list_all(source: str, as_json: bool) -> None:
 def evict(source: str, client: str, yes: bool) -> None:
     """End the session of a client, and release its locks and leases.
 
-    CLIENT is a session id, or an access name or a host for all its sessions. Writes that the client
-    has not synced may be lost. A running mount opens a new session; `tidefs access remove` keeps a
-    machine out.
+    CLIENT is a session id, or an access name, an IP address or a host for all its sessions. Writes
+    that the client has not synced may be lost. A running mount opens a new session; `tidefs access
+    remove` keeps a machine out.
     """
     target = Target(source)
     chosen = sessions_named(_ask(target, list_sessions), client)

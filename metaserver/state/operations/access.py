@@ -94,7 +94,7 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
         raise TideError(
             Code.ACCESS_DENIED,
             "this token was used already, or taken back, or is mistyped: `tidefs access add`"
-            " gives a new one",
+            " gives a new one, or `tidefs invite` for servers",
         )
     admitted = replace(found, token=b"")
 

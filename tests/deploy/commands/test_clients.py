@@ -5,9 +5,11 @@ import fcntl
 import json
 import os
 import signal
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from tidefs.deploy.admin.client_sessions import sessions_named
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.waiting import wait_until
@@ -95,3 +97,18 @@ def test_the_eviction_of_a_frozen_mount_waits_for_its_lease(make_cluster):
     finally:
         os.kill(client["pid"], signal.SIGCONT)
     (ann / "new").write_text("back")
+
+
+@pytest.mark.mount
+def test_a_mount_point_stands_for_its_cluster(make_cluster):
+    cluster = make_cluster().start()
+    point = cluster.mount("ann")
+    [client] = json.loads(run("list", point, "--json"))["clients"]
+    assert client["session"] == listed(cluster)[0]["session"]
+
+
+def test_an_address_names_its_sessions_and_no_host_of_that_name():
+    real = SimpleNamespace(session=1, access="", host="a", address="tcp:10.0.0.5:4711")
+    other = SimpleNamespace(session=2, access="", host="10.0.0.5", address="tcp:10.0.0.55:1")
+    for word in ("10.0.0.5", "10.0.0.5:4711", real.address):
+        assert sessions_named([real, other], word) == [real]
