@@ -87,6 +87,10 @@ class Site:
 
     def verify(self, server):
         """Every synced file is intact on a new mount, and fsck agrees."""
+        self.read_all(server)
+        server.command("fsck", "DIR", "--read")
+
+    def read_all(self, server):
         point = server.folder / "check"
         point.mkdir(exist_ok=True)
         server.command("mount", "DIR", point)
@@ -95,7 +99,6 @@ class Site:
         finally:
             server.command("umount", point)
         assert self.work.wrong == []
-        server.command("fsck", "DIR", "--read")
 
     def cut_power(self):
         for server in self.servers:
@@ -187,7 +190,10 @@ def regroup(site, survivor, said):
         server.command("cluster", "rejoin", "DIR", found(r"cluster rejoin DIR (\S+)", said))
     site.work.advance()
     assert "RECOVERY_HOLD" in site.alerts(survivor)
-    site.verify(survivor)
+    site.read_all(survivor)
+    checked = survivor.tidefs("fsck", survivor.directory, "--read", "--json", check=False)
+    for finding in json.loads(checked.stdout)["findings"]:  # writes in progress at the loss
+        assert "newer than the recovered metadata" in finding["reason"]
     survivor.command("backup", "accept", "DIR", "--yes")
     site.add(survivor, [server.command("cluster", "prepare", "DIR") for server in others])
     site.wait_healthy(others[0])
