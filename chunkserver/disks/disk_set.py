@@ -114,6 +114,7 @@ class DiskSet:
         """Open all disks, and run until cancelled. TideError: no disk is in service."""
         async with trio.open_nursery() as self._tasks:
             await self._load_table()
+            await self._check_not_copied()
             await (self._open_all() if self.has_table else self._open_single())
             self._check_any_left()
             task_status.started()
@@ -162,6 +163,24 @@ class DiskSet:
         if table is not None and table.generation > self.table.generation:
             self.table = table
 
+    def _home(self) -> str:
+        directories, path = self.setup.directories, self.setup.table_file
+        return directories.resolve(path) if directories and path else ""
+
+    async def _check_not_copied(self) -> None:
+        """A copy of a cluster directory has the paths of the original's disks, and would delete the
+        original's replicas. After a move there is no original."""
+        home, directories = self.table.home, self.setup.directories
+        if directories is None or home in ("", self._home()):
+            return
+        parent, name = posixpath.split(home)
+        if await read_table(directories.disk(parent), name, self.setup.identity):
+            raise TideError(
+                Code.FOREIGN_FOLDER,
+                f"this chunkserver is a copy of the one in {parent}, and both have the same disks."
+                f" To replace that one for good, move it away or delete {home}",
+            )
+
     async def _open_single(self) -> None:
         """Without a table, an empty directory is formatted, and every error ends the server."""
         setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
@@ -179,6 +198,7 @@ class DiskSet:
     async def _open_all(self) -> None:
         starting: list[OpenDisk] = []
         before = self.table.pack()
+        self.table.home = self._home()
         self.table.disks = [one for one in self.table.disks if one.id]
         for record in self.table.disks:
             try:
@@ -291,6 +311,7 @@ class DiskSet:
         """Store the table on all disks and outside; whether at least one copy was written."""
         async with self._saving:
             self.table.generation += 1
+            self.table.home = self._home()
             self._watch()
             copies = 0
             for write in (self._write_table_file, self._write_table_to_disks):

@@ -36,13 +36,15 @@ class DiskRecord(msgspec.Struct, eq=False):
 
 
 class DiskTable(msgspec.Struct):
-    """``generation`` 0: never stored. ``removed``: paths of the configuration that are not used."""
+    """``generation`` 0: never stored. ``removed``: paths of the configuration that are not used.
+    ``home``: the copy outside the disks that was written last."""
 
     cluster: str
     server: int
     generation: int = 0
     disks: list[DiskRecord] = []
     removed: list[str] = []
+    home: str = ""
 
     def pack(self) -> bytes:
         """The content of the file."""

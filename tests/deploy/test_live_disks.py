@@ -125,3 +125,26 @@ def test_an_unmounted_file_system_fails_and_its_mount_point_stays_empty():
         assert [*disk.iterdir()] == []
     finally:
         machine.close()
+
+
+@pytest.mark.mount
+def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cluster, tmp_path):
+    cluster = make_cluster(chunkservers=1, replicas=1)
+    disk, copy, point = tmp_path / "disk", tmp_path / "copy", cluster.mount()
+    disk.mkdir()
+    cluster.call("disk", "add", cluster.folder, "chunk-1", disk)
+    content = store_files(point)
+    cluster.umount(point)
+    cluster.down()
+    shutil.copytree(cluster.folder, copy, ignore=shutil.ignore_patterns("*.sock"))
+    assert "is a copy of the one in" in cluster.call("up", copy, check=False).stderr
+    cluster.call("down", copy)
+
+    # The disk is replaced by a copy, as when it has become read-only.
+    shutil.copytree(disk.rename(tmp_path / "old-disk"), disk)
+    original = cluster.folder.rename(tmp_path / "original")
+    cluster.call("mount", copy, point)
+    assert {path: path.read_bytes() for path in content} == content
+    cluster.umount(point)
+    assert "is a copy of the one in" in cluster.call("up", original, check=False).stderr
+    cluster.call("down", original)
