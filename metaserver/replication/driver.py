@@ -59,6 +59,9 @@ class Driver:
         self.former_members: dict[int, bool] = {}
         """The members of replaced groups that this process has met, and whether they have stopped
         (``fencing.py``)."""
+        self.refused_keys: dict[tuple[str, int, bool], tuple[bytes, float]] = {}
+        """The last refused key and its time, by role, number, and whether the present authority has
+        certified the key (``service/renewals.py``)."""
         self._stores = recovered.stores
         self._checkpoints = recovered.checkpoints
         self._clock = clock

@@ -8,6 +8,7 @@ machine can sign any name with the old authority's key: only the recorded key co
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import NamedTuple
 
 import trio
@@ -40,6 +41,7 @@ from ..state.versions import AUTHORITY_REPLACEMENT
 from .holders import members_of, trust_in
 
 POLL_S = 0.25
+FORWARD_REFUSAL_S = 1.0
 CERTIFICATE_MAX_BYTES = 4_096
 
 log = logging.getLogger(__name__)
@@ -126,7 +128,19 @@ class Renewals:
         origin = peer.name.rpartition(" ")[2].removeprefix("tcp:").rpartition(":")[0]
         if is_forwarded or peer.speaker is None:
             origin = ""
-        incoming.reply(await self._renew(request, origin, may_forward=not is_forwarded))
+        try:
+            incoming.reply(await self._renew(request, origin, may_forward=not is_forwarded))
+        except TideError as error:
+            if error.code is Code.ACCESS_DENIED and not is_forwarded:
+                await self._forward_refused(request)
+            raise
+
+    async def _forward_refused(self, request: Renew) -> None:
+        """Let the leader refuse the key, too: its health checks report that."""
+        leader = None if self._driver.leads() else self._transport.peer(self._driver.core.leader)
+        if leader is not None:
+            with suppress(TideError), trio.move_on_after(FORWARD_REFUSAL_S):
+                await leader.call(replace(request, wait=False))
 
     async def _renew_own(self, request: Renew) -> Renewal:
         assert self._network is not None
@@ -239,6 +253,9 @@ class Renewals:
             return [RecordKey(record, is_vouched=False)]
         code = readmission_code(role, speaker.number, holder.key)
         self._once.warn(code, "refused to renew %s %016x: unknown key", role, speaker.number)
+        if role != OWNER_ROLE:  # ``_belongs`` bounds the number of the others
+            refusal = holder.key, trio.current_time()
+            self._driver.refused_keys[role, speaker.number, is_open] = refusal
         why = "has another key for it" if is_open else "has replaced its certificate authority"
         raise TideError(
             Code.ACCESS_DENIED,

@@ -10,9 +10,11 @@ import subprocess
 import pytest
 import trio
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.recovery import backups
 from tidefs.fs.messages.authority import Phase
+from tidefs.fs.tls.certificates import holder_of
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.test_recovery import CHUNKED, has, lose, refused, says, write
 from tidefs.tests.deploy.test_supervision import service  # noqa: F401
@@ -214,3 +216,19 @@ def test_a_replacement_that_is_in_progress_is_completed(stage, command):
     wait_chunkservers(beta, 3)
     replace_authority(gamma)
     check_file(offline)
+
+
+def test_a_refused_key_is_reported_until_it_is_readmitted(stage):
+    alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
+    add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
+    call("down", beta, "--force")
+    speaker = holder_of((beta / "chunk-1/identity/certificate.pem").read_bytes())
+    access.keep_identity(beta / "chunk-1", *access.issued(alpha, speaker))
+    call("up", beta)  # the chunkserver asks the follower in its own directory
+    wait_until(lambda: says("KEY_REFUSED", "status", alpha))
+    done = call("status", alpha, check=False)
+    assert f"chunkserver {speaker.number:016x} on beta is refused" in done.stdout
+    code = re.search(r"readmit SOURCE ([\w-]+)", (beta / "chunk-1/log").read_text())[1]
+    assert code not in done.stdout
+    call("access", "readmit", alpha, code)
+    assert not says("KEY_REFUSED", "status", alpha)

@@ -2,12 +2,17 @@
 
 from collections.abc import Iterator
 
+import trio
+
+from ....fs.limits import RENEW_WAIT_MS
 from ....fs.messages.authority import Phase
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ..holders import machines_of, replacement_in
 from ..leader import Leader
 
 COMMAND = "`tidefs access replace-authority SOURCE`"
+REFUSAL_SHOWN_S = 2 * RENEW_WAIT_MS / 1000
+"""A process that runs repeats its request within this time."""
 
 
 def check_authority(leader: Leader) -> Iterator[Alert]:
@@ -41,3 +46,29 @@ def check_authority(leader: Leader) -> Iterator[Alert]:
             f"{behind} may still trust the old certificate authority",
             "start the servers or a mount there, with release 0.3, or remove the access",
         )
+
+
+def refused_keys(leader: Leader) -> Iterator[Alert]:
+    """A server or a machine has asked for a renewal with a key that is not recorded.
+
+    Anybody can send such a request, so only a key that the present authority has certified is a
+    warning. The code for ``readmit`` is not shown, because it may be that of an impostor."""
+    since_s = trio.current_time() - REFUSAL_SHOWN_S
+    recent = {
+        name: key for name, (key, at_s) in leader.driver.refused_keys.items() if at_s > since_s
+    }
+    if not recent:
+        return
+    now_s = leader.ports.clock.wall_ns() // 10**9
+    for one in replacement_in(leader.state, leader.driver.core.configuration, now_s, b"").holders:
+        for is_certified, severity in ((True, WARNING), (False, NOTICE)):
+            if recent.get((one.role, one.number, is_certified), one.key) != one.key:
+                yield Alert(
+                    "KEY_REFUSED",
+                    severity,
+                    f"{one.role} {one.number:016x} on {machines_of([one])} is refused a new"
+                    " certificate, because its key is not recorded",
+                    "run the `tidefs access readmit` command from its log or error message; if it"
+                    " shows none, another machine uses its name",
+                )
+                break

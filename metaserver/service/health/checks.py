@@ -17,7 +17,7 @@ from . import (
     schedules,
     space,
 )
-from .authority import check_authority
+from .authority import check_authority, refused_keys
 
 Check = Callable[[Leader], Iterable[Alert]]
 
@@ -35,6 +35,7 @@ CHECKS: tuple[Check, ...] = (
     recovery.recovery_hold,
     recovery.former_members,
     check_authority,
+    refused_keys,
 )
 
 
