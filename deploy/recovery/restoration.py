@@ -158,8 +158,9 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
             raise Failure(
                 Exit.BUSY,
                 f"{member.name} in {folder} still has its data, which may be newer than the backup:"
-                " use `tidefs up` or `tidefs cluster recover`. If the data is unusable, stop the"
-                f" server and move {directory.data_of(cluster, member)} away",
+                " use `tidefs up` or `tidefs cluster recover`. If the data is unusable, or is from"
+                f" an older backup: run `tidefs down {folder} --force`, move"
+                f" {directory.data_of(cluster, member)} away, and repeat this command",
             )
     if (backup.tables.accesses.authority() is not None) != file.secured:
         raise Failure(

@@ -232,3 +232,38 @@ def test_a_refused_key_is_reported_until_it_is_readmitted(stage):
     assert code not in done.stdout
     call("access", "readmit", alpha, code)
     assert not says("KEY_REFUSED", "status", alpha)
+
+
+def test_a_joined_machine_restores_two_backups_and_its_keys_stay_accepted(stage):
+    alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
+    add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, *BOTH))
+    call("backup", "create", alpha, older := stage / "older")
+    call("mount", alpha, point := stage / "mnt")
+    write(point / "file", b"")
+    write(point / "later", DATA)
+    (point / "later").rename(point / "file")
+    call("umount", point)
+    call("backup", "create", alpha, newer := stage / "newer")
+    for one in (alpha, gamma):
+        call("down", one, "--force")
+    lose(LiveCluster(beta), "meta-1")
+
+    def restore(file):
+        address = found(r"rejoin DIR (\S+)", call("backup", "restore", file, beta, "--yes"))
+        for one in (alpha, gamma):
+            call("cluster", "rejoin", one, address)
+        wait_chunkservers(beta, 3)
+
+    restore(older)
+    wait_until(lambda: says("found 1 chunks", "status", beta))
+    refused(Exit.BUSY, f"tidefs down {beta} --force", "backup", "restore", newer, beta, "--yes")
+    call("down", beta, "--force")
+    (beta / "meta-1/data").rename(stage / "first-restore")
+    restore(newer)
+    call("backup", "accept", beta, "--yes")
+    add(beta, *(call("cluster", "prepare", one) for one in (alpha, gamma)))
+    done = call("access", "replace-authority", beta, "--yes")
+    assert "loses its metaserver" not in done.stdout
+    assert "does not know the key" not in (beta / "chunk-1/log").read_text()
+    wait_chunkservers(beta, 3)
+    check_file(gamma)
