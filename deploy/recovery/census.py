@@ -3,7 +3,7 @@
 import os
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,7 +24,7 @@ from ...fs.ports.network import Speaker
 from ...fs.tls.certificates import Authority, issue, new_key, public_half
 from ...fs.tls.network import Credentials, TlsNetwork
 from ..admin.group_view import NOT_IN_GROUP
-from ..admin.rpc_client import RpcClient, Way, run_with_client
+from ..admin.rpc_client import ASK_TIMEOUT_MS, RpcClient, Way, run_with_client
 from ..exits import Exit, Failure
 from ..local_cluster.access import keep_identity, real_ports, write_secrets
 
@@ -79,11 +79,10 @@ async def answers_strangers(address: str) -> bool:
     closes the connection without a reason."""
     ports = real_ports()
     anonymous = TlsNetwork(ports.network, Credentials("", "", ""))
-    try:
+    with trio.move_on_after(ASK_TIMEOUT_MS / 1000), suppress(TideError):
         await ask_once(ports, anonymous, address, GetAuthority())
-    except TideError:
-        return False
-    return True
+        return True
+    return False
 
 
 def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
@@ -98,7 +97,7 @@ def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 refusals.append(f"{address} ({error.detail})")
-            elif error.code is Code.DISCONNECTED and await answers_strangers(address):
+            elif error.code is not Code.WRONG_CLUSTER and await answers_strangers(address):
                 refusals.append(f"{address} (it does not accept the certificate of this command)")
             return
         try:

@@ -6,13 +6,18 @@ import re
 import shutil
 import signal
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 import trio
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.admin.rpc_client import RpcClient
+from tidefs.deploy.admin.target import way_to
+from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import access
-from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
 from tidefs.deploy.recovery import backups
+from tidefs.deploy.recovery.census import find_running
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.authority import Phase
 from tidefs.fs.tls.certificates import holder_of
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
@@ -267,3 +272,55 @@ def test_a_joined_machine_restores_two_backups_and_its_keys_stay_accepted(stage)
     assert "does not know the key" not in (beta / "chunk-1/log").read_text()
     wait_chunkservers(beta, 3)
     check_file(gamma)
+
+
+@pytest.mark.parametrize("code", [Code.TIMED_OUT, Code.BAD_CONFIG])
+def test_a_member_that_answers_only_strangers_does_not_count_as_lost(stage, monkeypatch, code):
+    """The renewal of a command's identity can outlast the timeout of a request, or can fail."""
+    call("up", stage / "alpha", "--chunkservers", 1, "--address", "127.0.0.1")
+    cluster = open_cluster(stage / "alpha")
+
+    async def fail(*arguments):
+        raise TideError(code)
+
+    monkeypatch.setattr(RpcClient, "ask", fail)
+    addresses = [one for one in cluster.metaserver_addresses() if one.startswith("tcp:")]
+    with pytest.raises(Failure, match="may be alive"):
+        find_running(way_to(cluster), addresses)
+    call("down", cluster.folder)
+    assert find_running(way_to(cluster), addresses) == []
+
+
+def test_a_restore_with_a_configuration_file_keeps_the_newer_authority(stage, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(stage / "config"))
+    address, config, file = f"127.0.0.1:{free_ports(1)[0]}", stage / "meta.toml", stage / "backup"
+    data, identity = stage / "data", stage / "secrets" / "metaserver-1"
+    plain = f'cluster = "by-hand"\nserver = 1\ndata = "{data}"\nlisten = ["tcp:{address}"]\n'
+    config.write_text(f'{plain}identity = "{identity}"\n')
+    call("access", "issue", identity.parent, config)
+    call("metaserver", "--config", config, "--format")
+
+    @contextmanager
+    def running():
+        with subprocess.Popen([*TIDEFS, "metaserver", "--config", config]) as server:
+            try:
+                wait_until(lambda: not call("volume", "list", address, check=False).returncode)
+                yield
+            finally:
+                server.terminate()
+
+    old = (identity / "authority.pem").read_text()
+    with running():
+        call("backup", "create", address, file)
+        replace_authority(address)
+        elsewhere = stage / "new", "--address", "127.0.0.2", "--yes"
+        refused(Exit.BUSY, "may be alive", "backup", "restore", file, *elsewhere)
+    new = (identity / "authority.pem").read_text()
+    shutil.rmtree(data)
+    (without := stage / "plain.toml").write_text(plain)
+    refused(Exit.CONFIG, "no `identity`", "backup", "restore", file, "--config", without, "--yes")
+    done = call("backup", "restore", file, "--config", config, "--yes")
+    assert "newer than the metadata" in done.stderr
+    with running():
+        call("backup", "create", address, file)
+    assert trio.run(backups.verify, file).tables.accesses.authority()[0].decode() == new != old
