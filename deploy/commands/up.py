@@ -19,6 +19,7 @@ from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, close
 from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
 from ..local_cluster.cluster_file import Shape, check_shape
+from ..local_cluster.data_folders import is_fenced
 from ..local_cluster.folder import is_cluster, locked
 from ..local_cluster.mount_refs import keep_running, keeps_running
 from ..local_cluster.supervisor import SupervisorLock
@@ -159,7 +160,8 @@ def _tell(cluster: Cluster, started: Started) -> None:
     metaservers = cluster.file.of(METASERVER)
     click.echo(f"{cluster.folder}: {summary(cluster)}")
     names = started.names
-    click.echo(f"started {', '.join(names)}" if names else "everything was running already")
+    nothing = "nothing was started" if started.failures else "everything was running already"
+    click.echo(f"started {', '.join(names)}" if names else nothing)
     for trouble in started.failures.values():
         say(f"tidefs: {trouble.message}")
     leader = _leader(cluster)
@@ -189,12 +191,14 @@ async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
     observer = observer_of(cluster, client)
     with suppress(TideError):
         return await observer.wait_leader(QUIET_WAIT_MS)
+    _check_not_fenced(cluster)
     view = await observer.observe()
     if view.leader is None:
         say(f"{waiting_for(view)} ...")
     try:
         return await observer.wait_leader()
     except TideError as error:
+        _check_not_fenced(cluster)
         if view.refuses():
             raise
         raise TideError(
@@ -202,3 +206,10 @@ async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
             f"{error.detail}. The servers of this machine keep running, and the cluster works as"
             " soon as a majority of its metaservers runs: use `tidefs up` on the other machines",
         ) from None
+
+
+def _check_not_fenced(cluster: Cluster) -> None:
+    """A metaserver of a replaced group learns that only after its start."""
+    for member in cluster.file.of(METASERVER):
+        if is_fenced(cluster.member_folder(member)):
+            raise Failure(Exit.FOREIGN, cluster.fenced_message(member))

@@ -9,9 +9,10 @@ import stat
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.commands import up
+from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster_file
-from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.cluster import Started, open_cluster
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.test_by_hand import servers  # noqa: F401
@@ -331,3 +332,14 @@ def test_servers_with_configuration_files(servers, tmp_path):  # noqa: F811
         assert one.process.wait() == Exit.FOREIGN
         assert "a recovery has replaced its group" in (one.folder / "log").read_text()
     assert "missed" in call("volume", "list", newest.address).stdout
+
+
+def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, capsys):
+    live = make_cluster()
+    cluster = open_cluster(live.folder)
+    up._tell(cluster, Started([], {"meta-2": Failure(Exit.FOREIGN, "meta-2 is lost")}))
+    assert "nothing was started" in capsys.readouterr().out
+    kill(live, "meta-1")
+    (live.folder / "meta-1/data/fenced").write_text("by a recovery")
+    with pytest.raises(Failure, match="tidefs cluster rejoin"):
+        up._tell(cluster, Started(["meta-1"], {}))
