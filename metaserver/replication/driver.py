@@ -56,9 +56,9 @@ class Driver:
         """To look at."""
         self.space = space
         self.group_clock = GroupClock(clock)
-        self.former_members: dict[int, bool] = {}
-        """The members of replaced groups that this process has met, and whether they have stopped
-        (``fencing.py``)."""
+        self.former_members: dict[int, tuple[bool, float]] = {}
+        """The members of replaced groups that this process has met: whether they have stopped, and
+        the time of the last contact (``fencing.py``)."""
         self.refused_keys: dict[tuple[str, int, bool], tuple[bytes, float]] = {}
         """The last refused key and its time, by role, number, and whether the present authority has
         certified the key (``service/renewals.py``)."""

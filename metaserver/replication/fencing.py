@@ -98,7 +98,8 @@ class Fencing:
             if is_reachable and (place.host, address) not in taken:
                 with suppress(TideError):
                     return await self._tell_at(address, term)
-        if self._driver.former_members.get(place.server) is False:
+        is_stopped, _ = self._driver.former_members.get(place.server, (True, 0))
+        if not is_stopped:
             self._note(place.server, is_stopped=True)
         return None
 
@@ -123,7 +124,7 @@ class Fencing:
         if server not in self._driver.former_members:
             name = server_name(ServerId(server))
             log.warning("metaserver %s of a replaced group runs, and is fenced", name)
-        self._driver.former_members[server] = is_stopped
+        self._driver.former_members[server] = is_stopped, trio.current_time()
 
     # --- in the old group --------------------------------------------------------------------
 

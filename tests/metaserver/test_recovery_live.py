@@ -4,6 +4,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.messages.raft import GetMember, Greet, RequestVote
 from tidefs.fs.messages.recovery import AcceptRecovery, FenceMember, ReadBackup, RecordBackup
 from tidefs.fs.process.config import Duration
@@ -84,3 +85,18 @@ async def test_an_unknown_old_member_never_learns_the_new_term(tmp_path, nursery
     assert {"RECOVERY_HOLD", "FORMER_MEMBER"} <= await alerts(client.peer)
     await client.call(AcceptRecovery())
     assert "RECOVERY_HOLD" not in await alerts(client.peer)
+
+
+async def test_a_former_member_is_named_with_its_host_for_a_while(tmp_path, nursery, monkeypatch):
+    server = await Metaserver(tmp_path, nursery).start()
+    await server.stop()
+    await found(server.disk, server.config.own_place, [ServerPlace(9, "beta", [])])
+    await server.start()
+    hello = Identity(CLUSTER, "metaserver", 9).hello()
+    old = await connect(server.ports(), server.address, hello, [].append, nursery)
+    assert await code_of(old.call(Greet(1))) is Code.FENCED
+    client = await server.client()
+    status = await client.call(meta.GetStatus())
+    assert any(one.name == "FORMER_MEMBER" and " on beta" in one.cause for one in status.alerts)
+    monkeypatch.setattr("tidefs.metaserver.service.health.recovery.FORMER_MEMBER_SHOWN_S", 0)
+    assert "FORMER_MEMBER" not in await alerts(client.peer)

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+import trio
+
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.recovery import RECOVERY_HOLD
@@ -9,6 +11,8 @@ from ..leader import Leader
 
 BACKUP_MAX_AGE_MS = 7 * 86_400_000
 """For a cluster that has had a backup, unless ``backup_max_age`` is configured."""
+FORMER_MEMBER_SHOWN_S = 600.0
+"""After it has stopped. The status on its own machine reports it until it rejoins."""
 _CREATE = "run `tidefs backup create SOURCE FILE`, and keep the file on another machine"
 
 
@@ -43,11 +47,19 @@ def recovery_hold(leader: Leader) -> Iterator[Alert]:
 
 def former_members(leader: Leader) -> Iterator[Alert]:
     """A member of a replaced group has come back."""
-    for server, is_stopped in sorted(leader.driver.former_members.items()):
-        name = f"metaserver {server_name(ServerId(server))} of a replaced group"
-        if is_stopped:
-            remedy = "run `tidefs cluster rejoin DIR HOST:PORT` on its machine, unless that is done"
-            yield Alert("FORMER_MEMBER", NOTICE, f"{name} came back, and was fenced", remedy)
-        else:
+    recovery = leader.state.tables.recoveries.last
+    hosts = {place.server: place.host for place in (recovery.fenced if recovery else ())}
+    own = (one for one in leader.config.own_place.addresses if one.startswith("tcp:"))
+    address = next(own, "HOST:PORT").removeprefix("tcp:")
+    for server, (is_stopped, met_s) in sorted(leader.driver.former_members.items()):
+        host = f" on {hosts[server]}" if hosts.get(server) else ""
+        name = f"metaserver {server_name(ServerId(server))}{host}, of a replaced group,"
+        if not is_stopped:
             cause = f"{name} runs, with a release that cannot be told to stop"
             yield Alert("FORMER_MEMBER", WARNING, cause, "stop its process permanently")
+        elif trio.current_time() - met_s < FORMER_MEMBER_SHOWN_S:
+            remedy = (
+                f"run `tidefs cluster rejoin DIR {address}` with the cluster directory on its"
+                " machine, unless that is done"
+            )
+            yield Alert("FORMER_MEMBER", NOTICE, f"{name} came back, and was fenced", remedy)
