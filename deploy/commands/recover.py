@@ -86,6 +86,8 @@ def rejoin(folder: Path, source: str, yes: bool) -> None:
 def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool) -> None:
     """Invite the machine NAME with its existing directory and chunkservers. `tidefs cluster rejoin`
     prints this command there, with the IDs of the chunkservers."""
+    if name == "NAME":
+        raise click.UsageError("replace NAME by a name for that machine, such as its host name")
     for one in ids:
         if not re.fullmatch("[0-7][0-9a-f]{15}", one):
             raise click.UsageError(f"{one!r} is not the id of a server: 16 hexadecimal digits")

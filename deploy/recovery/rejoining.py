@@ -104,8 +104,8 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
     option = "" if has_metaserver else " (and --metaserver, if it is to have one)"
     raise Failure(
         Exit.LACKING,
-        f"{why}. On the machine of the metaserver, with the name of this machine{option}, run:"
-        f" tidefs cluster reinvite DIR NAME {' '.join(words)}",
+        f"{why}. On the machine of the metaserver, with its directory as DIR and a name for this"
+        f" machine as NAME{option}, run: tidefs cluster reinvite DIR NAME {' '.join(words)}",
     )
 
 

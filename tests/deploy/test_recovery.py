@@ -343,3 +343,7 @@ def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, cap
     (live.folder / "meta-1/data/fenced").write_text("by a recovery")
     with pytest.raises(Failure, match="tidefs cluster rejoin"):
         up._tell(cluster, Started(["meta-1"], {}))
+
+
+def test_reinvite_refuses_the_placeholder_for_the_name(stage):
+    refused(Exit.USAGE, "replace NAME", "cluster", "reinvite", stage, "NAME", "--metaserver")
