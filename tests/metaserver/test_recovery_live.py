@@ -17,6 +17,7 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.new_history import FIRST_TERM
 
 from .live import CLUSTER, Metaserver, eventually
+from .placing import again, chunkservers, written_file
 from .storage.test_founding import found
 
 
@@ -100,3 +101,26 @@ async def test_a_former_member_is_named_with_its_host_for_a_while(tmp_path, nurs
     assert any(one.name == "FORMER_MEMBER" and " on beta" in one.cause for one in status.alerts)
     monkeypatch.setattr("tidefs.metaserver.service.health.recovery.FORMER_MEMBER_SHOWN_S", 0)
     assert "FORMER_MEMBER" not in await alerts(client.peer)
+
+
+async def test_chunks_that_are_lost_after_a_recovery_have_that_cause(tmp_path, nursery):
+    server = await Metaserver(tmp_path, nursery).start()
+    servers = await chunkservers(server)
+    await written_file(server, servers)
+    for one in servers:
+        one.stop()
+        one.chunks.clear()
+    await server.stop()
+    await found(server.disk, server.config.own_place)
+    await server.start()
+    for one in servers:
+        await again(server, one)
+    peer = await server.connect()
+
+    async def is_lost():
+        return "CHUNKS_LOST" in await alerts(peer)
+
+    await eventually(is_lost)
+    causes = {one.name: one.cause for one in (await peer.call(meta.GetStatus())).alerts}
+    assert "recovered metadata" in causes["CHUNKS_LOST"]
+    assert "REPLICAS_MISSING" not in causes

@@ -21,13 +21,13 @@ def check(leader: Leader) -> Iterator[Alert]:
 
 def _missing(leader: Leader) -> Iterator[Alert]:
     missing = leader.maintenance.summary
-    if missing.chunks:
+    if repairable := missing.chunks - missing.lost:
         down = down_chunkservers(leader).keys()
         is_planned = bool(down) and down <= leader.windows.remaining_ms().keys()
         yield Alert(
             "REPLICAS_MISSING",
             NOTICE if is_planned else WARNING,
-            f"{missing.chunks} chunks have fewer copies than are wanted",
+            f"{repairable} chunks have fewer copies than are wanted",
             ""
             if is_planned
             else "wait for re-replication, which needs enough running chunkservers with free space",
@@ -45,12 +45,16 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
     """The chunks that no chunkserver has, with the inodes of their files."""
     missing = leader.maintenance.summary
     if missing.lost:
+        recovery = leader.state.tables.recoveries.last
+        when = "machines lose power before a file is synced"
+        if recovery is not None and recovery.is_held:
+            when = "files were deleted or replaced after the time of the recovered metadata"
         yield Alert(
             "CHUNKS_LOST",
             ERROR,
             f"the bytes of {missing.lost} chunks are lost (files with inode"
             f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
-            " happens when machines lose power before a file is synced",
+            f" happens when {when}",
             "write these files again, or delete them",
         )
 
