@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import click
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -212,4 +212,4 @@ def _check_not_fenced(cluster: Cluster) -> None:
     """A metaserver of a replaced group learns that only after its start."""
     for member in cluster.file.of(METASERVER):
         if is_fenced(cluster.member_folder(member)):
-            raise Failure(Exit.FOREIGN, cluster.fenced_message(member))
+            raise TideError(Code.FOREIGN_FOLDER, cluster.fenced_message(member))

@@ -13,6 +13,7 @@ from tidefs.deploy.commands import up
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import Started, open_cluster
+from tidefs.fs.errors import TideError
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.test_by_hand import servers  # noqa: F401
@@ -341,7 +342,7 @@ def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, cap
     assert "nothing was started" in capsys.readouterr().out
     kill(live, "meta-1")
     (live.folder / "meta-1/data/fenced").write_text("by a recovery")
-    with pytest.raises(Failure, match="tidefs cluster rejoin"):
+    with pytest.raises(TideError, match="tidefs cluster rejoin"):
         up._tell(cluster, Started(["meta-1"], {}))
 
 
