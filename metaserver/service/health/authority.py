@@ -16,6 +16,12 @@ REFUSAL_SHOWN_S = 2 * RENEW_WAIT_MS / 1000
 
 
 def check_authority(leader: Leader) -> Iterator[Alert]:
+    """The findings about the authority and about keys."""
+    yield from _replacement(leader)
+    yield from _refused_keys(leader)
+
+
+def _replacement(leader: Leader) -> Iterator[Alert]:
     """A replacement is advisable, is incomplete, or was missed by machines."""
     rotation = leader.state.tables.key_records.rotation()
     is_steady = rotation.phase is Phase.STEADY
@@ -48,7 +54,7 @@ def check_authority(leader: Leader) -> Iterator[Alert]:
         )
 
 
-def refused_keys(leader: Leader) -> Iterator[Alert]:
+def _refused_keys(leader: Leader) -> Iterator[Alert]:
     """A server or a machine has asked for a renewal with a key that is not recorded.
 
     Anybody can send such a request, so only a key that the present authority has certified is a

@@ -17,7 +17,7 @@ from . import (
     schedules,
     space,
 )
-from .authority import check_authority, refused_keys
+from .authority import check_authority
 
 Check = Callable[[Leader], Iterable[Alert]]
 
@@ -35,7 +35,6 @@ CHECKS: tuple[Check, ...] = (
     recovery.recovery_hold,
     recovery.former_members,
     check_authority,
-    refused_keys,
 )
 
 
