@@ -81,7 +81,8 @@ class Renewer:
         return Identity(own.cluster, own.role, 0 if own.role == CLIENT else own.number)
 
     async def _follow(self, ask: Ask) -> None:
-        """Report, apply the reply, and report again, until a TideError."""
+        """Report, apply the reply, and report again, until a TideError or until a command identity
+        fails. Only a waiting request detects an outdated member, so the next one is asked then."""
         files, wait = self._network.files, False
         while True:
             request = files.request(wait=wait)
@@ -90,6 +91,8 @@ class Renewer:
             wait = await self._renew_command_identities(ask)
             self._retry_s = RETRY_FIRST_S
             await trio.sleep(PAUSE_S if wait else RETRY_MAX_S / 5)
+            if not wait:
+                return
 
     async def _renew_command_identities(self, ask: Ask) -> bool:
         """Whether none of them needs another attempt soon."""

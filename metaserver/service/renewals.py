@@ -77,9 +77,18 @@ class Renewals:
         async with trio.open_nursery() as nursery:
             if self._network is not None:
                 nursery.start_soon(Renewer(self._network).run_with, self._renew_own)
+            had_leader = False
             while True:
                 await trio.sleep(POLL_S)
                 self._refresh()
+                has_leader = bool(self._driver.core.leader)
+                if had_leader and not has_leader:  # removed or cut off: others must be asked
+                    self._wake()
+                had_leader = has_leader
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
 
     def _refresh(self) -> tuple[_View, Renewal] | None:
         """The present view and the common part of all replies; None: there is no authority."""
@@ -95,8 +104,7 @@ class Renewals:
             self._signed = view, Renewal(trust, signature, list(rotation.successions), b"")
             if self._network is not None:
                 self._network.review()
-            self._changed.set()
-            self._changed = trio.Event()
+            self._wake()
         return self._signed
 
     def _admits(self, other: Presented) -> bool:

@@ -324,3 +324,16 @@ def test_a_restore_with_a_configuration_file_keeps_the_newer_authority(stage, mo
     with running():
         call("backup", "create", address, file)
     assert trio.run(backups.verify, file).tables.accesses.authority()[0].decode() == new != old
+
+
+def test_a_server_beside_a_removed_metaserver_follows_a_replacement(stage):
+    alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
+    add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
+    call("down", beta, "--force")
+    call("up", beta)  # the chunkserver asks the metaserver in its own directory
+    wait_until(lambda: says(": healthy", "status", alpha))
+    members = [open_cluster(one).file.of("metaserver")[0] for one in (beta, gamma)]
+    call("cluster", "remove", alpha, *(f"{one.server:016x}" for one in members))
+    done = call("access", "replace-authority", alpha, "--yes", "--force")
+    assert not re.search("chunkserver.* missed", done.stdout), done.stdout
+    wait_chunkservers(alpha, 2)
