@@ -10,12 +10,14 @@ from ...fs.messages.hello import METASERVER
 from ...fs.messages.places import ServerPlace
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
+from ...metaserver.storage import fence_mark
 from ..admin.target import way_to
 from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_file import Member
+from ..local_cluster.data_folders import DATA, is_fenced
 from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.processes import START_TIMEOUT_MS
 from . import directory
@@ -126,6 +128,14 @@ def _places(survivors: Sequence[Survivor]) -> list[ServerPlace]:
 
 def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
     if not local:
+        for folder in map(cluster.member_folder, cluster.file.of(METASERVER)):
+            if is_fenced(folder):
+                raise Failure(
+                    Exit.FOREIGN,
+                    f"{folder.name} is fenced, because a recovery or a restore has replaced its"
+                    " group: use `tidefs cluster rejoin`. Only if that new group is gone for good,"
+                    f" delete {folder / DATA / fence_mark.PATH} and repeat this command",
+                )
         raise Failure(
             Exit.FOREIGN,
             f"no metaserver in {cluster.folder} has usable data: run this command on the machine of"

@@ -93,6 +93,7 @@ def test_one_survivor_becomes_a_group_and_the_old_majority_is_fenced(make_cluste
     wait_until(lambda: len(list(old.glob("meta-*/data/fenced"))) == 2)
     wait_until(lambda: not open_cluster(old).running())
     refused(Exit.FOREIGN, "is fenced and must not run again", "up", old)
+    refused(Exit.FOREIGN, "data/fenced and repeat", "cluster", "recover", old, "--yes")
     assert says("came back, and was fenced", "status", folder)
 
     call("cluster", "add", folder)
