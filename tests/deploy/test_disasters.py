@@ -31,6 +31,7 @@ class Site:
         self.laptop = laptop
         self.files = laptop.folder / "files"
         self.work = SyncedFiles()
+        self.has_failed_disk = False
 
     def set_up(self):
         alpha, *others = self.servers
@@ -62,7 +63,8 @@ class Site:
         return {alert["name"] for alert in self.status(server)["alerts"]}
 
     def wait_healthy(self, server):
-        """Until the workload advances, and `status` on a server finds six healthy servers."""
+        """Until the workload advances, and `status` on a server finds six healthy servers. A read
+        from a failing disk is reported for ten minutes."""
         self.work.advance()
         told = None
 
@@ -71,7 +73,8 @@ class Site:
             status = self.status(server)
             if told != (told := {alert["name"] for alert in status["alerts"]}):
                 log.info("%s: %s", server.name, status["problems"])
-            return status["healthy"] and len(status["servers"]) == 6
+            is_well = status["healthy"] or (self.has_failed_disk and told == {"BAD_BLOCK"})
+            return is_well and len(status["servers"]) == 6
 
         wait_until(is_healthy)
 
@@ -211,6 +214,7 @@ def fail_a_disk(site):
 
     wait_until(lambda: replicas_on_it() >= 5)
     beta.disks[1].fail()
+    site.has_failed_disk = True
     wait_until(lambda: "DISK_FAILED" in site.alerts(alpha))
     assert "CHUNKSERVER_DOWN" not in site.alerts(alpha)
     site.work.advance()

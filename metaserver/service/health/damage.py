@@ -29,7 +29,7 @@ def _cause(leader: Leader, incident: Incident) -> str:
     name = server_title(CHUNKSERVER, incident.server, server.place.host if server else "")
     what = (
         f"a bad block on {name}, in chunk {incident.handle:016x} at offset {incident.offset}: it"
-        " does not match its checksum and is not read"
+        " is unreadable or does not match its checksum"
     )
     still = server is not None and incident.handle in server.damaged
     return f"{what}, and there is no good copy yet" if still else f"{what}; it has been replaced"
