@@ -42,22 +42,63 @@ class Mover:
         self._below = below
         self._on_changed = on_changed
         self._sources: set[OpenDisk] = set()
+        self._requested: dict[int, bool] = {}
+        """The chunks that writers wait for. False: the move has just failed."""
+        self._request_limit = trio.CapacityLimiter(MOVES_AT_ONCE)
+        self._tasks: trio.Nursery
 
     async def run(self) -> None:
         """Until cancelled. Each disk has its own task, so a hung disk delays no other."""
-        async with trio.open_nursery() as nursery:
-            while True:
-                for disk in self._stores.disks:
-                    if disk in self._sources:
-                        continue
-                    if disk.chunks and self._targets(disk):
-                        self._sources.add(disk)
-                        nursery.start_soon(self._move_from, disk)
-                    elif disk.chunks and disk.record.draining:
-                        disk.obstacle = "no other disk accepts replicas"
-                    else:
-                        disk.obstacle = ""
-                await trio.sleep(LOOK_EVERY_S)
+        async with trio.open_nursery() as self._tasks:
+            before, self._stores.request_move = self._stores.request_move, self.request
+            try:
+                while True:
+                    self._look()
+                    await trio.sleep(LOOK_EVERY_S)
+            finally:
+                self._stores.request_move = before
+
+    def _look(self) -> None:
+        for disk in self._stores.disks:
+            if disk in self._sources:
+                continue
+            if disk.chunks and self._targets(disk):
+                self._sources.add(disk)
+                self._tasks.start_soon(self._move_from, disk)
+            elif disk.chunks and disk.record.draining:
+                disk.obstacle = "no other disk accepts replicas"
+            else:
+                disk.obstacle = ""
+
+    def request(self, handle: int, length: int) -> bool:
+        """A chunk cannot grow by ``length`` on its disk: whether it is moving to another one."""
+        if handle not in self._requested:
+            if self._target_for(handle, length) is None:
+                return False
+            self._requested[handle] = True
+            self._tasks.start_soon(self._move_requested, ChunkHandle(handle), length)
+        return self._requested[handle]
+
+    def _target_for(self, handle: int, length: int) -> OpenDisk | None:
+        """The emptiest other disk, if it has space for the chunk and its growth."""
+        source, entry = self._stores.find(handle), self._stores.entry(handle)
+        free = {d: d.space().free_bytes for d in self._stores.accepting() if d is not source}
+        if entry is None or not free:
+            return None
+        target = max(free, key=free.__getitem__)
+        return target if free[target] >= entry.stored_bytes + length + PIECE_BYTES else None
+
+    async def _move_requested(self, handle: ChunkHandle, length: int) -> None:
+        try:
+            async with self._request_limit:
+                if (target := self._target_for(handle, length)) is not None:
+                    await self._move(handle, self._stores.of(handle), target)
+        except TideError as error:
+            if error.code not in (Code.NO_CHUNK, Code.BUSY):
+                log.warning("chunk %016x cannot leave its full disk: %s", handle, error)
+                self._requested[handle] = False
+                await trio.sleep(RETRY_AFTER_S)
+        del self._requested[handle]
 
     def _targets(self, source: OpenDisk) -> list[OpenDisk]:
         """The disks to which replicas of ``source`` should move now."""

@@ -39,6 +39,8 @@ class Stores:
         """No chunk is created at this version or an older one: it may have been on a failed disk,
         and an empty replica would pass for the lost one. None: the leader, which names the
         version, has not heard of the failure yet."""
+        self.request_move: Callable[[int, int], bool] = lambda handle, length: False
+        """See ``Mover.request``."""
         self._below = below
         self._staged: dict[int, OpenDisk] = {}
         self._users: dict[int, int] = {}
@@ -146,6 +148,20 @@ class Stores:
         store.check_room(room_bytes)
         store.create(handle, version)
 
+    def check_room(self, handle: int, length: int) -> None:
+        """NO_SPACE unless a chunk can grow by ``length``. BUSY: it is moving to a disk where it
+        can."""
+        try:
+            self.of(handle).store.check_room(length)
+        except TideError as error:
+            if error.code is Code.NO_SPACE:
+                self._move_if_possible(handle, length)
+            raise
+
+    def _move_if_possible(self, handle: int, length: int) -> None:
+        if self.request_move(handle, length):
+            raise TideError(Code.BUSY, f"chunk {handle:016x} is leaving a full disk", delay_ms=100)
+
     def writable(self, handle: int, version: int) -> Store | None:
         """The store for a write, valid until the next await. None: call ``preload``."""
         if handle in self._exclusive:
@@ -218,6 +234,9 @@ class Stores:
         if handle in self._staged:
             raise TideError(Code.BUSY, f"chunk {handle:016x} is already being copied")
         disk = self._place(handle) if target is None else target
+        old = disk.store.entry(handle)  # a replica is replaced on its own disk
+        if old is not None and disk.space().free_bytes <= old.stored_bytes:
+            self._move_if_possible(handle, old.stored_bytes)
         staged = disk.store.stage(handle, version, room_bytes)
         self._staged[handle] = disk
         staged.on_end = partial(self._unstage, handle)

@@ -65,11 +65,13 @@ class Pusher:
                 if error.code is Code.FENCED:
                     await _raise_fence(self._backend.meta, file, error)
                     continue
-                if error.code not in PLACEMENT_ERRORS and not await self._gets_room(error):
-                    raise
-                if slot is not None:
+                judged = retry.judge(error)
+                is_final = judged.code not in PLACEMENT_ERRORS and not await self._gets_room(judged)
+                if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
                     self.lose(file, slot)
-                await retry.pause(error)
+                if is_final:
+                    raise judged from None
+                await retry.pause(judged)
             else:
                 if good:
                     note_written(file, slot.place)

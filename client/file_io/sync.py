@@ -16,6 +16,7 @@ from ...fs.limits import PUSHES_IN_FLIGHT_MAX
 from ...fs.messages.places import ChunkPlace
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
+from ..servers.retry import Retry
 from .backend import Backend, chunk_runs, fetch_layout
 from .file import File
 from .layout import PLACEMENT_ERRORS
@@ -34,30 +35,30 @@ class Syncer:
         self._claim = claim
         self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
-    async def sync(self, file: File) -> None:
+    async def sync(self, file: File, retry: Retry | None = None) -> None:
         """All chunks that were written since the last sync are on stable storage; or some bytes
         have become dirty again (``changes.redone``), and must be pushed and synced once more.
 
         DEVICE_ERROR, once, when a crash of all replicas may have lost bytes of this client that are
-        not cached any more.
+        not cached any more. ``retry``: of a caller that repeats the push and the sync.
         """
         if file.sync_all and file.inline is not True:
             for place in await self._all_places(file):
                 file.unsynced.note_all(place)
         file.sync_all = False
         before = file.changes.redone
-        retry = self._backend.retry()
+        own = self._backend.retry()
         while file.unsynced and file.changes.redone == before:
             failures: list[TideError] = []
             chunks, file.unsynced.chunks = file.unsynced.chunks, {}
             async with trio.open_nursery() as nursery:
                 for chunk in chunks.values():
                     nursery.start_soon(self._sync, file, chunk, failures)
-            for error in failures:
+            for error in map((retry or own).judge, failures):
                 if error.code not in PLACEMENT_ERRORS:
                     raise error
             if failures:
-                await retry.pause(failures[0])
+                await own.pause(failures[0])
 
     async def _sync(self, file: File, chunk: UnsyncedChunk, failures: list[TideError]) -> None:
         """Sync one chunk, or note the failure and prepare another attempt."""

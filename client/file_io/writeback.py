@@ -26,6 +26,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import DIRTY_MAX_BYTES, WRITE_BEHIND_AGE_MS, WRITE_BEHIND_BYTES
 from ...fs.messages.meta import Node, SetAttributes
 from ..cache.intervals import FOREVER, Range
+from ..servers.retry import Retry
 from .backend import Backend
 from .commit import Committer
 from .dirty_ranges import split_range, write_batches
@@ -238,7 +239,7 @@ class Writer:
         while True:
             before = file.changes.redone
             try:
-                await self._flush_once(file, sync=sync)
+                await self._flush_once(file, retry, sync=sync)
                 if file.changes.redone == before:
                     return
                 reason = TideError(Code.REPLICA_FAILED, f"inode {file.inode}")
@@ -254,7 +255,7 @@ class Writer:
             file.check_not_lost()
             await self._claim(file)  # others may have been promised it meanwhile
 
-    async def _flush_once(self, file: File, *, sync: bool) -> None:
+    async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
         """Incomplete if bytes have become dirty again (``changes.redone``)."""
         file.check_not_lost()
         if file.modified and self.committer.fits_inline(file):
@@ -263,7 +264,7 @@ class Writer:
         before = file.changes.redone
         await self.push_all(file)
         if sync or file.leaves_inode:
-            await self._syncer.sync(file)
+            await self._syncer.sync(file, retry)
         if file.changes.redone == before:
             await self.committer.commit(file)
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 import trio
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TABLE, Code, TideError
 from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_PATIENCE_MS
 from ...fs.ports.clock import Clock
 
@@ -21,6 +21,11 @@ NS_PER_MS = 1_000_000
 
 ROOM_PATIENCE_MS = 120_000
 """So long a write waits for the trash to be emptied."""
+
+FULL_ATTEMPTS = 4
+FULL_PATIENCE_MS = 2_000
+"""The leader replaces a full replica if it can, and learns the free space with each heartbeat. A
+write that still meets one after so many attempts and so much time fails with NO_SPACE."""
 
 PROMISE_RETRY_MS = 5
 PROMISE_RETRY_MAX_MS = 100
@@ -54,6 +59,21 @@ class Retry:
         self._timeout_ms = timeout_ms
         self._began_ns = clock.monotonic_ns()
         self._delays = _Delays(BACKOFF_FIRST_MS, BACKOFF_MAX_MS, 2)
+        self._full_attempts = 0
+        self._full_since_ns = 0
+
+    def judge(self, error: TideError) -> TideError:
+        """The error of an attempt that writes, or NO_SPACE if full replicas fail it repeatedly."""
+        if not _is_of_full_replica(error):
+            return error
+        now_ns = self._clock.monotonic_ns()
+        if not self._full_attempts:
+            self._full_since_ns = now_ns
+        self._full_attempts += 1
+        waited_ms = (now_ns - self._full_since_ns) // NS_PER_MS
+        if self._full_attempts < FULL_ATTEMPTS or waited_ms < FULL_PATIENCE_MS:
+            return error
+        return TideError(Code.NO_SPACE, error.detail)
 
     async def pause(self, error: TideError) -> None:
         """Return when it is time for the next attempt, or give up: TIMED_OUT on a soft mount, and
@@ -94,6 +114,11 @@ class _Delays:
         delay_ms = self._next_ms
         self._next_ms = min(self._factor * delay_ms, self._max_ms)
         return delay_ms
+
+
+def _is_of_full_replica(error: TideError) -> bool:
+    """Chunkservers of all releases pass the errors of their chain on in the detail."""
+    return error.code is Code.REPLICA_FAILED and TABLE[Code.NO_SPACE].meaning in error.detail
 
 
 def _timed_out(after_ms: int, reason: str) -> TideError:

@@ -8,8 +8,9 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.labels import value_of
+from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
-from ...fs.messages.disks import FAILED, DiskStatus
+from ...fs.messages.disks import FAILED, OK, DiskStatus
 from ...fs.messages.places import ServerPlace
 from .domains import Site
 from .handle_sets import HandleSet
@@ -83,6 +84,14 @@ class Chunkserver:
     def has_failed_disk(self) -> bool:
         """Whether a disk that is out of service may hold replicas."""
         return any(disk.state == FAILED and disk.id for disk in self.disks)
+
+    @property
+    def is_short_of_space(self) -> bool:
+        """Whether a disk is full, and its chunks may fit on no other disk of this server."""
+        free = [disk.free_bytes for disk in self.disks if disk.state == OK]
+        return max(free, default=0) < 2 * CHUNK_BYTES and any(
+            disk.chunks and disk.free_bytes < FRAME_PAYLOAD_MAX_BYTES for disk in self.disks
+        )
 
     def may_hold(self, handle: int) -> bool:
         """Whether nothing is known yet of this chunk on this server."""

@@ -47,6 +47,13 @@ class Replicas:
         self._connections = connections
         self._unanswered: dict[int, int] = {}
         """By chunk, the newest version that a server may have taken without an answer."""
+        self._refused_as_full: set[int] = set()
+
+    def was_refused_as_full(self, handle: int) -> bool:
+        """Whether a server lacked the space for a version or a copy since the last call."""
+        found = handle in self._refused_as_full
+        self._refused_as_full.discard(handle)
+        return found
 
     def may_be_elsewhere(self, handle: int, version: int) -> bool:
         """Whether a server may have taken this version without an answer. Then it must not be
@@ -57,8 +64,11 @@ class Replicas:
     def dropped(self, handle: int) -> None:
         """The chunk is gone for good."""
         self._unanswered.pop(handle, None)
+        self._refused_as_full.discard(handle)
 
     def _failed(self, handle: int, version: int, error: TideError) -> None:
+        if error.code is Code.NO_SPACE:
+            self._refused_as_full.add(handle)
         if error.code not in REFUSALS:
             self._unanswered[handle] = max(version, self._unanswered.get(handle, 0))
 

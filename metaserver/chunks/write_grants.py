@@ -34,6 +34,8 @@ from .reservations import Reservation, Reservations
 GRANTS_REMEMBERED = 100_000
 ATTEMPTS = 3
 """How often a grant is made again that a truncation has overtaken."""
+FULL_ATTEMPTS = 4
+"""After so many grants that failed on full servers, the client is told NO_SPACE."""
 
 log = logging.getLogger(__name__)
 
@@ -76,6 +78,8 @@ class Grants:
         """By server, the chunks whose grant names it."""
         self._failed: dict[int, set[int]] = {}
         """By chunk, the servers that were reported as failed since the last grant."""
+        self._refused_as_full: dict[int, int] = {}
+        """By chunk, how many attempts since the last grant have failed on a full server."""
         self._taken: dict[int, int] = {}
         """By chunk without a grant, the newest version that replicas were asked to take."""
         self._locked: dict[int, trio.Event] = {}
@@ -166,6 +170,7 @@ class Grants:
         self.forget(handle)
         self._taken.pop(handle, None)
         self._failed.pop(handle, None)
+        self._refused_as_full.pop(handle, None)
         self.replicas.dropped(handle)
 
     def given(self, handle: int, grant: Grant) -> Grant:
@@ -225,7 +230,7 @@ class Grants:
         it.
 
         UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED when the chunk is gone,
-        NO_SPACE when it must be placed anew and no server has room.
+        NO_SPACE when too few servers have space for it.
         """
         while self._paused is not None:
             await self._paused.wait()
@@ -477,16 +482,34 @@ class Grants:
         return await self.replicas.copy(request.handle, request.version, sources, targets)
 
     def check_enough(self, handle: int, count: int) -> None:
-        """UNAVAILABLE when so many copies are too few to be written."""
+        """UNAVAILABLE when so many copies are too few to be written; NO_SPACE if full servers are
+        the cause."""
         if count < self.minimum(handle):
             raise self._too_few(handle, count)
+        self._refused_as_full.pop(handle, None)
 
     def _too_few(self, handle: int, count: int) -> TideError:
-        return TideError(
-            Code.UNAVAILABLE,
+        detail = (
             f"{count} copies of {name_of(handle)} can be written at the moment, a write needs"
-            f" {self.minimum(handle)}",
+            f" {self.minimum(handle)}"
         )
+        if self.replicas.was_refused_as_full(handle):
+            self._refused_as_full[handle] = self._refused_as_full.get(handle, 0) + 1
+        is_refused = self._refused_as_full.get(handle, 0) >= FULL_ATTEMPTS
+        if is_refused or self._lacks_space_for_copies(handle):
+            self._refused_as_full.pop(handle, None)
+            return TideError(Code.NO_SPACE, f"{detail}: delete something, or add disks or servers")
+        return TideError(Code.UNAVAILABLE, detail)
+
+    def _lacks_space_for_copies(self, handle: int) -> bool:
+        """Whether a chunk has too few replicas, no server is to return, and the others are full."""
+        chunk = self._state.chunk(handle)
+        if chunk is None or not self.have_all_reported():
+            return False
+        good = self._servers.good(handle, chunk.version)
+        others = [candidate_of(one) for one in self._servers.staying() if one not in good]
+        missing = self.minimum(handle) - len(good)
+        return bool(good) and sum(one.has_room for one in others) < missing <= len(others)
 
 
 def candidate_of(server: Chunkserver) -> Candidate:

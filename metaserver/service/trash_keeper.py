@@ -176,6 +176,8 @@ class TrashKeeper:
         if room is not None and room.spare_bytes < room.reserve_bytes:
             return True
         return any(
-            server.free_bytes * FREE_PARTS < server.total_bytes or not candidate_of(server).has_room
+            server.free_bytes * FREE_PARTS < server.total_bytes
+            or not candidate_of(server).has_room
+            or server.is_short_of_space
             for server in self._chunks.servers.up()
         )

@@ -148,3 +148,37 @@ def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cl
     cluster.umount(point)
     assert "is a copy of the one in" in cluster.call("up", original, check=False).stderr
     cluster.call("down", original)
+@pytest.mark.slow
+@pytest.mark.parametrize("replicas", ["1", "2"])
+def test_an_append_on_a_full_disk_fails_until_another_disk_has_space(replicas):
+    machine = Machine()
+    try:
+        cluster, point, full, other = (machine.folder / name for name in ("c", "mnt", "e1", "e2"))
+
+        def tidefs(*words):
+            return machine.tidefs(*words, by=machine.root).stdout
+
+        def shell(script, *paths):
+            return machine.root("sh", "-c", script, "sh", *paths).stdout
+
+        machine.root("mkdir", point, full, other)
+        for disk, size in ((full, "100m"), (other, "300m")):
+            machine.root("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "disk", disk)
+        tidefs("up", cluster, "--chunkservers", replicas, "--replicas", replicas)
+        tidefs("disk", "add", cluster, "chunk-1", full)
+        tidefs("disk", "drain", cluster, "chunk-1", cluster / "chunk-1/data")
+        tidefs("mount", cluster, point)
+        append = (
+            "for n in 1 2 3 4; do timeout 20 dd if=/dev/urandom of=$1/$n bs=300k count=1"
+            " oflag=append conv=notrunc,fsync 2>&1 & done; wait"
+        )
+        assert shell(append, point).count("1+0 records out") == 4
+        shell("dd if=/dev/zero of=$1/fill bs=1M || true", full)
+        assert shell(append, point).count("No space left") >= 4
+        shell("echo v2 > $1/small && sync $1/small", point)
+        tidefs("disk", "add", cluster, "chunk-1", other)
+        told = shell(append, point)
+        assert told.count("1+0 records out") == 4
+        assert "No space left" not in told
+    finally:
+        machine.close()

@@ -194,3 +194,43 @@ def test_a_full_disk_has_not_failed_and_is_relieved():
             await machine.put(1, b"y" * 256 * KIB, 256 * KIB)
 
     in_virtual_time(main)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_chunk_that_needs_space_moves_to_a_disk_with_little_space(is_replaced):
+    async def main():
+        machine = Machine()
+        machine.disk(SECOND).capacity_bytes = 30 * MIB
+        async with machine.running():
+            await machine.put(1, b"x" * 256 * KIB)
+            await machine.apply(ADD, SECOND)
+            stores, first = machine.stores, machine.disk(FIRST)
+            first.capacity_bytes -= first.space().free_bytes
+            await trio.sleep(1)  # a store caches its free space
+            with pytest.raises(TideError, match="no space"):
+                stores.check_room(1, 40 * MIB)
+            with pytest.raises(TideError, match="leaving a full disk"):
+                stores.stage(1, 2) if is_replaced else stores.check_room(1, MIB)
+            await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
+            await machine.put(1, b"y" * MIB, 256 * KIB)
+            assert await machine.get(1) == b"x" * 256 * KIB + b"y" * MIB
+
+    in_virtual_time(main)
+
+
+def test_a_writer_does_not_wait_for_a_move_that_fails():
+    async def main():
+        async with Machine().running() as machine:
+            await machine.put(1, b"x" * 256 * KIB)
+            machine.disk(SECOND).capacity_bytes = 30 * MIB
+            await machine.apply(ADD, SECOND)
+            await trio.sleep(1)
+            for device in machine.disk(FIRST), machine.disk(SECOND):
+                device.capacity_bytes -= device.space().free_bytes
+                assert machine.stores.request_move(1, MIB)
+            await machine.until(lambda: not machine.stores.request_move(1, MIB))
+            with pytest.raises(TideError, match="no space"):
+                machine.stores.check_room(1, MIB)
+            assert await machine.get(1) == b"x" * 256 * KIB
+
+    in_virtual_time(main)

@@ -3,11 +3,13 @@
 from types import SimpleNamespace
 
 import pytest
+from tidefs.fs.limits import MIB
 from tidefs.fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.metaserver.chunks.locations import Chunkservers
 from tidefs.metaserver.service.health.disks import check as check_disks
+from tidefs.metaserver.service.trash_keeper import TrashKeeper
 
 
 @pytest.mark.parametrize(
@@ -32,3 +34,16 @@ def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expect
     servers.register(ServerPlace(9, "alpha", []), 1, 1000, 1000, 0)
     servers.report(9, [], last=True)  # started again without a disk table
     assert not list(check_disks(leader))
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "is_purged"), [((0, 60), True), ((0, 200), False), ((30, 30), False)]
+)
+def test_the_trash_is_purged_for_a_full_disk_whose_chunks_cannot_move(free_mib, is_purged):
+    servers = Chunkservers(dead_ns=1)
+    servers.register(ServerPlace(9, "alpha", []), 1, 600 * MIB, sum(free_mib) * MIB, 0)
+    servers.set_disks(9, [DiskStatus("/", "1", OK, "", 300 * MIB, n * MIB, 1, 1) for n in free_mib])
+    keeper = SimpleNamespace(
+        _driver=SimpleNamespace(space=None), _chunks=SimpleNamespace(servers=servers)
+    )
+    assert TrashKeeper._is_disk_full(keeper) is is_purged
