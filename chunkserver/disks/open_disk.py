@@ -61,6 +61,8 @@ class OpenDisk:
                     if is_monitored:
                         self.monitor()
                     await self._tasks.start(self._run_store)
+                    if self._claim is not None:
+                        self._tasks.start_soon(self._watch_directory)
                     self.started.set()
         except* TideError as group:
             error = first_error(group)
@@ -115,6 +117,13 @@ class OpenDisk:
     def suspect(self) -> None:
         """Probe now."""
         self._probe_due.set()
+
+    async def _watch_directory(self) -> None:
+        """Until the disk is monitored: open files keep working in a deleted directory. This check
+        writes nothing, so an idle single disk stays idle."""
+        while self.disk.monitor is None:
+            self._check_present()
+            await trio.sleep(PROBE_EVERY_S)
 
     async def _probe_forever(self) -> None:
         while True:

@@ -59,6 +59,13 @@ class OpenFiles:
     def __len__(self) -> int:
         return len(self._files)
 
+    def __contains__(self, handle: ChunkHandle) -> bool:
+        return handle in self._files
+
+    def is_missing(self, handle: ChunkHandle) -> bool:
+        """Whether the directory lacks the file of a chunk. An open file remains readable."""
+        return not self._disk.exists(chunk_path(handle))
+
     def get(self, handle: ChunkHandle, *, create: bool = False) -> File:
         """The file of a chunk, valid until the next await. NO_ENTRY when it does not exist."""
         file = self._files.get(handle)
@@ -171,13 +178,16 @@ class ChunkTable:
     async def load(self, handle: int) -> Chunk:
         """The state of a chunk, read from its file when it is not active.
 
-        NO_CHUNK; CORRUPT when the header was damaged since the start of the server.
+        NO_CHUNK; CORRUPT when the header was damaged, or the file deleted, since the start of the
+        server.
         """
         chunk = self.get(handle)
         if chunk is not None:
             return chunk
         known = ChunkHandle(handle)
         self._check_held(known)
+        if known not in self.files and self.files.is_missing(known):
+            raise TideError(Code.CORRUPT, f"chunk {handle:016x}: its file is missing")
         with self.files.using(known) as file:
             data = await file.read(0, HEADER_MAX_BYTES)
             chunk = self.get(handle)

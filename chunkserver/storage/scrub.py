@@ -7,6 +7,7 @@ import trio
 
 from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkHandle
 from ...fs.limits import CHUNK_BYTES, MIB
 from .chunk import DamagedError
 from .store import Store
@@ -40,8 +41,8 @@ async def damaged_blocks(
     store: Store, handle: int, pause: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 ) -> list[int]:
     """Read a chunk, and return the offset of each block that does not match its checksum; that of a
-    damaged header is HEADER_OFFSET. The store reports them as well. ``pause`` comes before each
-    piece.
+    damaged header or a missing file is HEADER_OFFSET. The store reports them as well. ``pause``
+    comes before each piece.
 
     NO_CHUNK, DEVICE_ERROR.
     """
@@ -50,7 +51,7 @@ async def damaged_blocks(
         await store.check_header(handle)
     except DamagedError as error:
         damaged.append(error.offset)
-        if store.table.get(handle) is None:
+        if store.table.get(handle) is None or store.table.files.is_missing(ChunkHandle(handle)):
             return damaged  # nothing can be read without the header
     for start in range(0, CHUNK_BYTES, PIECE_BYTES):
         await pause()

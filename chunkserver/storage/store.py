@@ -372,14 +372,18 @@ class Store:
                 raise
 
     async def check_header(self, handle: int) -> None:
-        """Read the header of a chunk file again. BAD_CHECKSUM: it is damaged, which matters at the
-        next start."""
+        """Read the header of a chunk file again. BAD_CHECKSUM: it is damaged, or the file is
+        missing, which matters at the next start."""
         entry = self.table.entry(handle)
         try:
             with await self.table.load(handle) as chunk:
                 async with chunk.lock:
                     # Later records have what is newer, and the next checkpoint replaces the header.
-                    is_good = bool(chunk.oldest_record) or await self._has_header(chunk.handle)
+                    is_good = not self.table.files.is_missing(chunk.handle) and (
+                        bool(chunk.oldest_record) or await self._has_header(chunk.handle)
+                    )
+                    if chunk.deleted:
+                        raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
         except TideError as error:
             if error.code is not Code.CORRUPT:
                 raise
@@ -535,7 +539,8 @@ class Store:
 
     def _remove(self, handles: Sequence[int]) -> None:
         for handle in handles:
-            self._disk.remove(chunk_path(handle))
+            if not self.table.files.is_missing(ChunkHandle(handle)):
+                self._disk.remove(chunk_path(handle))
 
     async def _delete_one(self, handle: ChunkHandle, version_max: int) -> bool:
         """Append the deletion to the journal and remove the chunk from the table, if possible."""

@@ -182,3 +182,21 @@ def test_an_append_on_a_full_disk_fails_until_another_disk_has_space(replicas):
         assert "No space left" not in told
     finally:
         machine.close()
+
+
+@pytest.mark.mount
+@pytest.mark.slow
+def test_deleted_files_of_a_chunkserver_with_one_disk_are_reported_and_replaced(make_cluster):
+    cluster = make_cluster(chunkservers=2, replicas=2, repair_after="1s")
+    data = cluster.folder / "chunk-1/data"
+    store_files(cluster.mount(), 5)
+    deleted = next(data.glob("chunks/*/*"))
+    deleted.unlink()
+    told = cluster.call("fsck", cluster.folder, "--read", check=False).stdout
+    assert "everything is right" not in told
+    wait_until(deleted.exists)
+    shutil.rmtree(data)
+    wait_until(lambda: alerts(cluster, "is down"))
+    assert "has disappeared" in (cluster.folder / "chunk-1/log").read_text()
+    cluster.up()
+    wait_until(lambda: len([*data.glob("chunks/*/*")]) == 5)

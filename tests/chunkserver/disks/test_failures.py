@@ -2,12 +2,15 @@
 
 import pytest
 import trio
+from tidefs.chunkserver.disks.disk_set import Observer
 from tidefs.chunkserver.disks.monitored import UNREADABLE_FILES_MAX
+from tidefs.chunkserver.disks.read_all import read_all
 from tidefs.chunkserver.leader_fence import load_term_fence
 from tidefs.chunkserver.storage.chunk_format import chunk_path
 from tidefs.chunkserver.write_floor import load_write_floor
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
+from tidefs.fs.messages.chunk import ReadAll
 from tidefs.fs.messages.disks import ADD, FAILED, OK, REMOVE
 from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
 from tidefs.tests.chunkserver.store_bench import refused, refused_later
@@ -190,5 +193,49 @@ def test_new_chunks_go_by_free_space_and_a_file_system_counts_once():
             for handle in range(1, 501):
                 machine.stores.create(handle, 1, 0)
             assert 60 < machine.chunks()[SECOND] < 125
+
+    in_virtual_time(main)
+
+
+def test_a_server_with_one_disk_ends_when_its_directory_is_emptied():
+    async def main():
+        async with Machine().running() as machine:
+            await machine.put(1, b"x")
+            for name in machine.disk(FIRST).names(""):
+                machine.disk(FIRST).remove(name)
+            await trio.sleep(10)
+
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(TideError, match="has disappeared"), flatten_subgroups=True
+    ):
+        in_virtual_time(main)
+
+
+@pytest.mark.parametrize("state", ["open", "closed", "inactive"])
+def test_a_missing_chunk_file_is_damage_and_can_be_replaced_or_deleted(state):
+    async def main():
+        machine = Machine()
+        async with machine.running():
+            for handle in (1, 2, 3):
+                await machine.put(handle, b"x")
+            await machine.stores.disks[0].store.checkpointer.checkpoint_all()
+            stores, reported = machine.stores, []
+            table = stores.disks[0].store.table
+            machine.disks.observe(Observer(reported.append, lambda handle: None, lambda: None))
+            if state != "open":
+                table.files.close_all()
+            if state == "inactive":
+                table._active.clear()
+            for handle in (1, 2):
+                machine.disk(FIRST).remove(chunk_path(handle))
+            found = await read_all(stores, ReadAll(0))
+            assert [one[0] for one in found.damaged] == [one.handle for one in reported] == [1, 2]
+            staged = stores.stage(1, 2)
+            staged.add(memoryview(b"new"))
+            await staged.commit()
+            assert await machine.get(1) == b"new"
+            await stores.delete([(2, 1), (3, 1)])
+            assert not machine.disk(FIRST).exists(chunk_path(3))
+            assert not (await read_all(stores, ReadAll(0))).damaged
 
     in_virtual_time(main)
