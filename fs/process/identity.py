@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ..errors import Code, TideError
+from ..ids import ServerId, server_name
 from ..ports.disk import Disk
 from ..ports.replace_file import replace_file, temporary_path
 from ..rpc.handshake import Identity
@@ -48,9 +49,17 @@ async def read_identity(disk: Disk, identity: Identity, folder: str) -> dict[str
         if found.get(key) != ours:
             raise TideError(
                 Code.FOREIGN_FOLDER,
-                f"{folder} belongs to {key} {found.get(key)}, not {ours}: check the configuration",
+                f"{folder} belongs to {key} {_shown(found.get(key))}, not {_shown(ours)}: use"
+                " another directory, or check the configuration",
             )
     return found
+
+
+def _shown(value: object) -> str:
+    """A server id as `tidefs status` shows it, and as configuration files have it."""
+    if isinstance(value, int):
+        return f"{server_name(ServerId(value))} (decimal {value})"
+    return str(value)
 
 
 async def is_ours(disk: Disk, identity: Identity, folder: str) -> bool:

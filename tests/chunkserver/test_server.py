@@ -166,7 +166,7 @@ async def test_a_folder_of_another_server(chunkserver):
     chunkserver.values["server"] = 10
     code, told = await trio.to_thread.run_sync(chunkserver.refuses)
     assert code == Exit.FOREIGN
-    assert "belongs to server 9, not 10" in told
+    assert "belongs to server 0000000000000009 (decimal 9), not 000000000000000a" in told
 
 
 async def test_a_folder_without_its_journal(chunkserver):

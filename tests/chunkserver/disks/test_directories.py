@@ -56,7 +56,7 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
             base / "link": "overlaps the disk",
             made(base / "shared", 0o1777): "writable for every user",
             made(base / "busy"): "in use by another",
-            other.folder: f"belongs to server {other.server}",
+            other.folder: f"belongs to server {other.server:016x}",
             other.folder / "incoming": "the data directory of a server",
             tmp_path: "overlaps the disk",
             "relative": "must be absolute",

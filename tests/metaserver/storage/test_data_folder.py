@@ -75,7 +75,8 @@ async def test_something_else_is_refused_and_says_what_it_is():
     await format_folder(joining, OURS, "data", None)
     assert "to join a group" in await refused(format_folder(joining, OURS, "data", FOUNDERS))
     other = Identity("cluster", "metaserver", 2)
-    assert "belongs to server 1, not 2" in await refused(format_folder(disk, other, "data", None))
+    expected = "belongs to server 0000000000000001 (decimal 1), not 0000000000000002"
+    assert expected in await refused(format_folder(disk, other, "data", None))
 
 
 async def test_other_things_are_left_alone():
