@@ -90,7 +90,7 @@ groups:
           severity: critical
         annotations:
           summary: "Chunks have no replica on a chunkserver that is up."
-          description: "Start the chunkservers that are down."
+          description: "Start the chunkservers that are down, and repair failed disks."
       - alert: TideFSChunksLost
         expr: >-
           max by (job) (tidefs_chunks_lost) > 0

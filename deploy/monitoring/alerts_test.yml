@@ -158,7 +158,7 @@ tests:
           - exp_labels: {job: "t", severity: "critical"}
             exp_annotations:
               summary: "Chunks have no replica on a chunkserver that is up."
-              description: "Start the chunkservers that are down."
+              description: "Start the chunkservers that are down, and repair failed disks."
   - name: TideFSChunksLost
     interval: 1m
     input_series:

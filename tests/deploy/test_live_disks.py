@@ -89,6 +89,9 @@ def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
     wait_until(lambda: cluster.status()["chunks_missing_copies"])
     assert alerts(cluster, "unmounted, or emptied")
     assert not alerts(cluster, "lost")
+    told = cluster.call("status", cluster.folder, check=False).stdout
+    assert "repair or mount the failed disks" in told
+    assert "start the chunkservers" not in told
     assert not first.exists()
     remove = "disk", "remove", cluster.folder, "chunk-1", first
     refused = cluster.call(*remove, check=False)
@@ -148,6 +151,9 @@ def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cl
     cluster.umount(point)
     assert "is a copy of the one in" in cluster.call("up", original, check=False).stderr
     cluster.call("down", original)
+
+
+@pytest.mark.mount
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", ["1", "2"])
 def test_an_append_on_a_full_disk_fails_until_another_disk_has_space(replicas):

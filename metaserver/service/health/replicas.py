@@ -37,8 +37,16 @@ def _missing(leader: Leader) -> Iterator[Alert]:
             "CHUNKS_UNAVAILABLE",
             ERROR,
             f"{missing.without_any} chunks have no copy on any server that is up",
-            "start the chunkservers that are down",
+            _remedy_for_unavailable(leader),
         )
+
+
+def _remedy_for_unavailable(leader: Leader) -> str:
+    start = "start the chunkservers that are down"
+    if not any(server.has_failed_disk for server in leader.chunks.servers.up()):
+        return start
+    repair = "repair or mount the failed disks (`tidefs disk list`), and run `tidefs disk add`"
+    return f"{start}; {repair}" if down_chunkservers(leader) else repair
 
 
 def check_lost(leader: Leader) -> Iterator[Alert]:
