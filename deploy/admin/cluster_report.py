@@ -11,6 +11,7 @@ from ...fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import ServerStatus, Status
 from ...fs.messages.mount import ConnectionStatus
+from ..exits import Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_fenced, is_lost
@@ -210,6 +211,10 @@ def add_local(
         _judge(report, cluster, member, server)
         members.append(server)
     report.servers = [*members, *known.values()]
+    try:
+        cluster.check_address()
+    except Failure as failure:
+        report.add(from_sentence("ADDRESS_MISSING", WARNING, failure.message))
     for alert in crash_loops(cluster.folder):
         report.add(alert)
     report.problems = [with_names(cluster, problem) for problem in report.problems]

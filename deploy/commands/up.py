@@ -110,6 +110,8 @@ def up(
         lock = context.with_resource(SupervisorLock(folder)) if foreground else None
         if not keeps_running(folder):  # a full disk must not prevent a restart
             keep_running(folder)
+        if not foreground:
+            cluster.check_address()  # also if all servers run
         started = Started([], {}) if foreground else cluster.start(say)
     if lock is not None:
         supervise(cluster, lock)

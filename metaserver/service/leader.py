@@ -40,6 +40,7 @@ from .maintenance_windows import MaintenanceWindows
 from .member_status import MemberView
 from .migration import Migration
 from .mutations import Mutations
+from .reachability import Reachability
 from .snapshot_schedule import SnapshotKeeper
 from .snapshots import SnapshotMaker
 from .trash_keeper import TrashKeeper
@@ -68,6 +69,7 @@ class Leader:
         self.term = term
         self.view = view
         self.incidents = IncidentLog()
+        self.reachability = Reachability(config, ports)
         clock = PauseAwareClock(ports.clock, HEARTBEATS_PER_GAP * config.heartbeat * 10**6)
         self.clock = clock
         self.began_ns = clock.now_ns()

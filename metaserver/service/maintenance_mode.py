@@ -1,6 +1,6 @@
 """The requests of maintenance mode, and whether the cluster can do without some servers."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import trio
 
@@ -19,7 +19,7 @@ from ..chunks.last_copies import files_only_on
 from ..state.entries import SetWindows
 from ..state.read_requests import Answer
 from .leader import Leader
-from .server_list import all_servers, group_of, inode_list
+from .server_list import all_servers, group_of, inode_list, live_places, server_title
 
 
 class MaintenanceMode:
@@ -45,19 +45,28 @@ class MaintenanceMode:
             if server not in known:
                 raise TideError(Code.NO_ENTRY, f"the cluster has no server {server:016x}")
         await self._leader.chunks.wait_settled()
+        unreachable = set(await self._leader.reachability.probe(live_places(self._leader)))
         async with self._deciding:
             before = set(self._windows.remaining_ms())
-            new = set(request.servers) - before
-            risks = [*self._majority_risks(new, before), *await self._data_risks(new, before)]
+            new, absent = set(request.servers) - before, before | unreachable
+            risks = [*self._majority_risks(new, absent), *await self._data_risks(new, absent)]
+            if risks:
+                risks += self._unreachable_risks(unreachable - before - new)
             if risks and not request.force:
                 raise TideError(Code.IN_USE, "; ".join(risks))
             await self._windows.set(request.servers, request.duration_ms)
-        return self._answer(risks)
+        return self._answer(risks, unreachable)
 
     async def stop(self, request: StopMaintenance) -> Answer:
         """See the request."""
         await self._windows.set(request.servers, 0)
         return self._answer([])
+
+    def _unreachable_risks(self, unreachable: set[int]) -> Iterator[str]:
+        for one in all_servers(self._leader):
+            if one.server in unreachable:
+                name = server_title(one.role, one.server, one.host)
+                yield f"{name} cannot be reached at its recorded address"
 
     def _majority_risks(self, new: set[int], before: set[int]) -> Iterator[str]:
         group = group_of(self._leader)
@@ -84,7 +93,7 @@ class MaintenanceMode:
             )
         return risks
 
-    def _answer(self, risks: list[str]) -> Answer:
+    def _answer(self, risks: list[str], unreachable: Collection[int] = ()) -> Answer:
         remaining_ms = self._windows.remaining_ms()
         servers = [
             ServerWindow(
@@ -97,7 +106,8 @@ class MaintenanceMode:
             )
             for one in all_servers(self._leader)
         ]
-        return Answer(Windows(servers, self._successor(servers), risks))
+        reachable = [one for one in servers if one.server not in unreachable]
+        return Answer(Windows(servers, self._successor(reachable), risks))
 
     def _successor(self, servers: list[ServerWindow]) -> int:
         """The available voter with the longest log, if the leader is in maintenance."""
@@ -107,7 +117,7 @@ class MaintenanceMode:
             for one in servers
             if one.role == METASERVER and one.is_up and not one.remaining_ms
         }
-        if group.server in usable:
+        if group.server not in self._windows.remaining_ms():
             return 0
         voters = [one for one in group.configuration.voters if one in usable & set(group.progress)]
         return max(voters, key=lambda one: group.progress[one].match_index, default=0)

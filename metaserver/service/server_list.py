@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.meta import ServerStatus
+from ...fs.messages.places import ServerPlace
 from ...fs.ports.clock import elapsed_ns
 from .group_status import GroupView
 from .leader import Leader
@@ -40,6 +41,15 @@ def group_of(leader: Leader) -> GroupView:
 def all_servers(leader: Leader) -> list[ServerStatus]:
     """The metaservers, then the chunkservers, up or down."""
     return _members(leader) + _servers(leader)
+
+
+def live_places(leader: Leader) -> list[ServerPlace]:
+    """The recorded addresses of the metaservers and chunkservers that are up."""
+    group = group_of(leader)
+    configuration = group.configuration if leader.view is None else leader.view.configuration()
+    up = {server for server in group.members() if not group.is_down(server)}
+    members = [place for place in configuration.places if place.server in up]
+    return members + [server.place for server in leader.chunks.servers.up()]
 
 
 def _members(leader: Leader) -> list[ServerStatus]:

@@ -9,6 +9,7 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.messages.places import ServerPlace
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
@@ -16,6 +17,7 @@ from ..replication.reconfiguration import Reconfiguration
 from .leader import Leader
 from .member_status import MemberView
 from .requests import Service
+from .server_list import live_places
 
 T = TypeVar("T")
 
@@ -49,6 +51,7 @@ class Term:
                     nursery.start_soon(self._end_in_time, nursery.cancel_scope)
                     await self._leader.begin()
                     nursery.start_soon(self._leader.run)
+                    nursery.start_soon(self.leader.reachability.run, self._live_places)
                     begun(self)
         except* TideError as group:
             # A task that loses the leadership in the middle of something ends that way.
@@ -71,6 +74,9 @@ class Term:
             finally:
                 self._requests.pop(scope, None)
         raise TideError(Code.NOT_LEADER, "this metaserver does not lead any more")
+
+    def _live_places(self) -> list[ServerPlace]:
+        return live_places(self._leader)
 
     async def _end_in_time(self, scope: trio.CancelScope) -> None:
         await self._driver.wait_not_leading(self.number)

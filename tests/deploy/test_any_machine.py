@@ -259,6 +259,29 @@ def test_addresses_change(hosts, first, wait_until):
     assert laptop.reads(re.search(r"mount (\S+) ", beta.run("access add DIR laptop").stdout)[1])
 
 
+def test_running_servers_that_lost_their_address_are_reported(hosts, first, wait_until):
+    alpha, beta, gamma, _, _ = hosts
+    grow(alpha, beta, gamma)
+    alpha.run("cluster set DIR --copies 3")
+    wait_until(lambda: alpha.all_work(6))
+    gamma.renumber("10.77.0.103")
+
+    def findings():
+        lines = alpha.run("status DIR", check=False).stdout.splitlines()
+        return [line for line in lines if "warning ADDRESS_UNREACHABLE" in line]
+
+    wait_until(lambda: len(findings()) == 2)
+    assert all("gamma" in line for line in findings())
+    assert "ADDRESS_MISSING" in gamma.run("status DIR", check=False).stdout
+    assert gamma.run("up DIR", check=False).returncode == 7
+    refusal = alpha.run("maintenance start DIR alpha", check=False).stderr
+    assert "no majority" in refusal
+    assert "cannot be reached at its recorded address" in refusal
+    gamma.run("cluster readdress DIR 10.77.0.103")
+    wait_until(lambda: alpha.run("status DIR", check=False).returncode == 0)
+    alpha.run("maintenance start DIR alpha")
+
+
 def test_servers_are_added_and_replaced_after_the_authority_was_replaced(hosts, first, wait_until):
     alpha, beta, gamma, delta, _ = hosts
     delta.join(alpha, "--chunkserver")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from ....fs.messages.health import Alert
 from ..leader import Leader
 from . import (
+    addresses,
     chunkservers,
     damage,
     disks,
@@ -24,6 +25,7 @@ Check = Callable[[Leader], Iterable[Alert]]
 CHECKS: tuple[Check, ...] = (
     metaservers.check,
     chunkservers.check,
+    addresses.check,
     disks.check,
     replicas.check,
     replicas.check_lost,
@@ -52,6 +54,7 @@ def _names_only(check: Check) -> Check:
 FOR_LIMITED: dict[Check, Check] = {
     metaservers.check: metaservers.check,
     chunkservers.check: chunkservers.check,
+    addresses.check: addresses.check,
     disks.check: _names_only(disks.check),
     replicas.check: replicas.check,
     replicas.check_lost: _names_only(replicas.check_lost),

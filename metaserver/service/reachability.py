@@ -1,0 +1,99 @@
+"""Whether servers accept connections at their recorded addresses.
+
+Heartbeats do not show that: a server sends them on a connection that it has opened itself, also
+from a new address or through a firewall. Clients have only the recorded address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...fs.ports import Ports
+from ...fs.rpc.handshake import Identity
+from ...fs.rpc.peer import connect, no_requests
+from ..config import MetaserverConfig
+
+PROBE_EVERY_MS = 10_000
+RETRY_AFTER_MS = 3_000
+PROBE_TIMEOUT_MS = 3_000
+PARALLEL_PROBES = 16
+_LOOPBACK = ("tcp:127.", "tcp:[::1]:", "tcp:localhost:")
+
+
+class Reachability:
+    """The probes of one leader."""
+
+    def __init__(self, config: MetaserverConfig, ports: Ports) -> None:
+        self._host = config.host
+        self._hello = Identity(config.cluster, METASERVER, config.server).hello()
+        self._ports = ports
+        self._unreachable: dict[int, tuple[ServerPlace, str]] = {}
+
+    def failure_of(self, place: ServerPlace) -> str:
+        """Why the last two probes of a server at these addresses failed; empty: they did not."""
+        probed, why = self._unreachable.get(place.server, (None, ""))
+        return why if probed == place else ""
+
+    async def run(self, live_places: Callable[[], list[ServerPlace]]) -> None:
+        """Probe the servers that are up, until cancelled. A failure counts only if the server is
+        still up and fails again, so that a crash or a restart is not reported."""
+        while True:
+            await trio.sleep((RETRY_AFTER_MS if self._unreachable else PROBE_EVERY_MS) / 1000)
+            failed = await self.probe(live_places())
+            self._unreachable = {
+                server: found for server, found in self._unreachable.items() if server in failed
+            }
+            if failed:
+                await trio.sleep(RETRY_AFTER_MS / 1000)
+                suspects = {one.server: one for one in live_places() if one.server in failed}
+                failed = await self.probe(suspects.values())
+                self._unreachable = {one: (suspects[one], why) for one, why in failed.items()}
+
+    async def probe(self, places: Iterable[ServerPlace]) -> dict[int, str]:
+        """By id, the reason for each server that answers at none of its network addresses."""
+        failed: dict[int, str] = {}
+        limit = trio.CapacityLimiter(PARALLEL_PROBES)
+
+        async def probe_server(server: int, addresses: list[str]) -> None:
+            reasons = []
+            async with limit:
+                for address in addresses:
+                    reasons.append(await self._failure_at(server, address))
+                    if not reasons[-1]:
+                        return
+            failed[server] = "; ".join(reasons)
+
+        async with trio.open_nursery() as nursery:
+            for place in places:
+                if addresses := self._network_addresses(place):
+                    nursery.start_soon(probe_server, place.server, addresses)
+        return failed
+
+    def _network_addresses(self, place: ServerPlace) -> list[str]:
+        """The leader's machine cannot lose its loopback addresses, so those need no probe."""
+        found = [one for one in place.addresses if one.startswith("tcp:")]
+        is_local = place.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
+        return [] if is_local else found
+
+    async def _failure_at(self, server: int, address: str) -> str:
+        """Why a handshake with the server fails; empty: it succeeds."""
+        why = f"{address} does not answer within {PROBE_TIMEOUT_MS} ms"
+        with trio.move_on_after(PROBE_TIMEOUT_MS / 1000):
+            async with trio.open_nursery() as nursery:
+                try:
+                    peer = await connect(self._ports, address, self._hello, no_requests, nursery)
+                except TideError as error:
+                    # A chunkserver refuses a metaserver that it has not been told about yet.
+                    why = "" if error.code is Code.ACCESS_DENIED else error.detail or str(error)
+                else:
+                    other = server_name(ServerId(peer.remote.server))
+                    why = "" if peer.remote.server == server else f"{address} is server {other}"
+                    peer.close("the probe is complete")
+                nursery.cancel_scope.cancel()
+        return why

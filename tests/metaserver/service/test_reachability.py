@@ -1,0 +1,90 @@
+"""Servers that send heartbeats, but accept no connection at their recorded address."""
+
+import socket
+from contextlib import closing
+
+import pytest
+from tidefs.fs.errors import Code
+from tidefs.fs.messages.health import WARNING
+from tidefs.fs.messages.maintenance import StartMaintenance
+from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.process.config import Duration
+from tidefs.fs.rpc.handshake import Identity
+from tidefs.fs.rpc.peer import no_requests, serve
+from tidefs.metaserver.service import reachability
+from tidefs.tests.metaserver.live import CLUSTER, FakeChunkserver, Metaserver
+from tidefs.tests.metaserver.placing import refused
+
+from .test_health import clears, fires
+
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture
+async def server(tmp_path, nursery):
+    return await Metaserver(tmp_path, nursery, chunkserver_dead=Duration(5_000)).start()
+
+
+@pytest.fixture
+def closed_port():
+    """A port of this test that refuses connections."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved
+
+
+def address_of(reserved):
+    return f"tcp:127.0.0.1:{reserved.getsockname()[1]}"
+
+
+async def listen(server, number, address="tcp:127.0.0.1:0"):
+    ports, identity = server.ports(), Identity(CLUSTER, "chunkserver", number)
+    listener = await ports.network.listen(address)
+
+    async def run():
+        with closing(listener):
+            await serve(ports, listener, identity, no_requests, server.nursery)
+
+    server.nursery.start_soon(run)
+    return listener.address
+
+
+async def register(server, number, *addresses):
+    chunkserver = FakeChunkserver(server, number)
+    chunkserver.place = ServerPlace(number, f"host{number}", list(addresses))
+    return await chunkserver.start()
+
+
+async def test_an_alert_lasts_until_the_address_answers(server, closed_port, monkeypatch):
+    monkeypatch.setattr(reachability, "PROBE_EVERY_MS", 20)
+    monkeypatch.setattr(reachability, "RETRY_AFTER_MS", 20)
+    await server.stop()
+    await server.start()
+    address = address_of(closed_port)
+    await register(server, 11, address, await listen(server, 11))
+    await register(server, 12, address)
+    client = await server.client()
+    alert = await fires(client, "ADDRESS_UNREACHABLE")
+    assert alert.severity == WARNING
+    assert "on host12" in alert.cause
+    assert address in alert.cause
+    assert "cluster readdress" in alert.remedy
+    closed_port.close()
+    await listen(server, 12, address)
+    await clears(client, "ADDRESS_UNREACHABLE")
+
+
+@pytest.mark.parametrize("other_answers", [False, True])
+async def test_maintenance_does_not_rely_on_an_unreachable_server(
+    server, closed_port, other_answers
+):
+    await register(server, 11, await listen(server, 11))
+    await register(server, 12, await listen(server, 12))
+    await register(
+        server, 13, await listen(server, 99) if other_answers else address_of(closed_port)
+    )
+    client = await server.client()
+    await refused(Code.IN_USE, client.call(StartMaintenance([11], HOUR_MS)))
+    assert (await client.call(StartMaintenance([13], HOUR_MS))).risks == []
+    risks = (await client.call(StartMaintenance([11], HOUR_MS, True))).risks
+    assert risks == ["a write needs 2 chunkservers, and 1 would be left"]
