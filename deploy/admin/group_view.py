@@ -31,7 +31,7 @@ NOT_IN_GROUP = frozenset({JOINING, REMOVED})
 VIEW_INTERVAL_MS = 300
 VIEW_TIMEOUT_MS = 2_000
 POLL_MS = 50
-STATUS_TIMEOUT_MS = 3_000
+STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
 """An election takes less than a second. A command that finds no leader for this long gives up."""
 SAY_AFTER_MS = 2_000
@@ -279,19 +279,28 @@ class GroupObserver:
 
 
 async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, GroupView]:
-    """The status of the cluster from its leader, or why there is none; and the members."""
+    """The status of the cluster from its leader, or why there is none; and the members.
+
+    An election or a transfer of the leadership is awaited for STATUS_TIMEOUT_MS.
+    """
     view = await observer.observe()
-    try:
-        if view.leader is None:
-            if not view.may_elect():
-                return no_leader_error(view), view
-            view = await observer.wait_leader(STATUS_TIMEOUT_MS)
-        assert view.leader is not None
-        return await observer.client.ask(view.leader.addresses, GetStatus()), view
-    except TideError as error:
+    deadline = trio.current_time() + STATUS_TIMEOUT_MS / 1000
+    while view.leader is not None or view.may_elect():
+        failure = None
+        if view.leader is not None:
+            try:
+                return await observer.client.ask(view.leader.addresses, GetStatus()), view
+            except TideError as error:
+                if error.code not in RETRYABLE:
+                    return error, view
+                failure = error
+        is_late = trio.current_time() >= deadline
+        await trio.sleep(POLL_MS / 1000)
         # The leader may have found out meanwhile that it has no majority.
         view = await observer.observe()
-        return (error if view.leader or view.may_elect() else no_leader_error(view)), view
+        if is_late:
+            return (failure if failure and view.leader else no_leader_error(view)), view
+    return no_leader_error(view), view
 
 
 class _RetryTimer:

@@ -18,6 +18,7 @@ from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.tests import patient_clock
@@ -124,6 +125,17 @@ class TestStatus:
         result = CliRunner().invoke(tidefs, ["status", group.members[0].address])
         assert result.exit_code == Exit.UNREACHABLE
         assert "1 of 3 answer, and a majority is 2" in result.output
+
+    def test_status_follows_a_transfer_of_the_leadership(self, group_of):
+        group = group_of(3)
+
+        def hand_over(member, request):
+            group.elect(2)
+            return TideError(Code.NOT_LEADER, "this metaserver does not lead any more")
+
+        group.members[0].rules[GetStatus] = hand_over
+        result = CliRunner().invoke(tidefs, ["status", group.members[0].address])
+        assert result.exit_code == Exit.OK, result.output
 
     def test_one_whose_disk_is_full(self, group_of):
         group = group_of(3)
