@@ -17,7 +17,7 @@ from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
-from .group_view import LEADER, GroupView, full_disk
+from .group_view import LEADER, START_OTHERS, GroupView, full_disk
 from .mount_client import connection_of
 from .target import with_names
 
@@ -92,7 +92,7 @@ class Report(msgspec.Struct):
         return built
 
 
-def report_of(source: str, status: Status | None, unreachable: str) -> Report:
+def report_of(source: str, status: Status | None, unreachable: str, remedy: str = "") -> Report:
     """The report from the status of the leader; without one, ``unreachable`` is the reason."""
     report = Report(
         source=source,
@@ -112,7 +112,6 @@ def report_of(source: str, status: Status | None, unreachable: str) -> Report:
         problems=[],
     )
     if status is None:
-        remedy = "check the address, and start a majority of the metaservers"
         report.add(Alert("NO_LEADER", ERROR, unreachable, remedy))
         return report
     report.cluster = status.cluster
@@ -140,6 +139,29 @@ def report_of(source: str, status: Status | None, unreachable: str) -> Report:
     return report
 
 
+def report_without_leader(source: str, why: str, view: GroupView) -> Report:
+    """The report when no leader has answered, with the metaservers that have."""
+    if not view.up():
+        why = f"no metaserver answers: {why}"
+        remedy = "check the address, and start a majority of the metaservers"
+    elif view.configuration is None:
+        remedy = "name a metaserver that is a member of the group"
+    elif view.leader is not None or view.may_elect():
+        remedy = (
+            "repeat the command; if this persists, see `tidefs cluster status` and the logs of the"
+            " metaservers"
+        )
+    else:
+        why = why.removesuffix(f"; {START_OTHERS}")
+        remedy = (
+            f"{START_OTHERS}; only if their disks are lost, run `tidefs cluster recover DIR` on a"
+            " surviving machine"
+        )
+    report = report_of(source, None, why, remedy)
+    _add_seen(report, view)
+    return report
+
+
 def _of_server(server: ServerStatus) -> ServerReport:
     return ServerReport(
         role=server.role,
@@ -155,7 +177,7 @@ def _of_server(server: ServerStatus) -> ServerReport:
     )
 
 
-def add_seen(report: Report, view: GroupView) -> None:
+def _add_seen(report: Report, view: GroupView) -> None:
     """Add the metaservers that answer although none leads."""
     for one in view.members:
         if one.status is not None:

@@ -35,6 +35,7 @@ STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
 """An election takes less than a second. A command that finds no leader for this long gives up."""
 SAY_AFTER_MS = 2_000
+START_OTHERS = "start the others"
 RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
 )
@@ -340,13 +341,21 @@ def no_leader_error(view: GroupView) -> TideError:
     voters = set(configuration.voters)
     majority = len(voters) // 2 + 1
     if len(voters & up) >= majority:
+        followed = {one.status.leader for one in view.members if one.status is not None}
+        silent = [one for one in view.members if one.server and {one.server} == followed - up]
+        if silent and len(followed) == 1:
+            return TideError(
+                Code.NOT_LEADER,
+                f"the leader, metaserver {silent[0].id}, does not answer ({silent[0].why}); if its"
+                " address has changed, run `tidefs cluster readdress` on its machine",
+            )
         return TideError(
             Code.NOT_LEADER, "no metaserver leads at the moment, although enough are up"
         )
     return TideError(
         Code.NOT_LEADER,
         f"no metaserver can lead: {len(voters & up)} of {len(voters)} answer, and a majority is"
-        f" {majority}; start the others",
+        f" {majority}; {START_OTHERS}",
     )
 
 

@@ -16,8 +16,8 @@ from ..admin.cluster_report import (
     add_full_disks,
     add_local,
     add_mounts,
-    add_seen,
     report_of,
+    report_without_leader,
 )
 from ..admin.connection_words import in_words
 from ..admin.group_view import GroupView, leader_status
@@ -82,8 +82,7 @@ def look(target: Target) -> tuple[Report, Exit]:
     status, view = run_with_client(target.way, ask)
     if isinstance(status, TideError):
         failure = failure_of(status)
-        report = report_of(target.name, None, f"no metaserver answers: {failure.message}")
-        add_seen(report, view)
+        report = report_without_leader(target.name, failure.message, view)
         exit_code = Exit(failure.exit_code)
     else:
         report, exit_code = report_of(target.name, status, ""), Exit.OK

@@ -137,6 +137,22 @@ class TestStatus:
         result = CliRunner().invoke(tidefs, ["status", group.members[0].address])
         assert result.exit_code == Exit.OK, result.output
 
+    def test_a_lost_majority_has_its_own_remedy(self, group_of):
+        group = group_of(3)
+        group.elect(0)
+        for one in group.members[1:]:
+            one.stop()
+        result = CliRunner().invoke(tidefs, ["status", group.members[0].address, "--json"])
+        (alert,) = json.loads(result.output)["alerts"]
+        assert alert["cause"] == "no metaserver can lead: 1 of 3 answer, and a majority is 2"
+        assert "tidefs cluster recover" in alert["remedy"]
+
+    def test_a_leader_that_only_its_followers_hear(self, group_of):
+        group = group_of(3)
+        group.members[0].stop()
+        report, _ = report_of(group, of=2)
+        assert f"the leader, metaserver {group.members[0].id}, does not" in report["problems"][0]
+
     def test_one_whose_disk_is_full(self, group_of):
         group = group_of(3)
         group.members[2].spare_bytes = -5 * 2**20 - 1
