@@ -1,5 +1,6 @@
 """The report of ``tidefs status``: what the leader says, and what runs on this machine."""
 
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -82,6 +83,15 @@ class Report(msgspec.Struct):
         self.alerts.append(alert)
         (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
         self.healthy = not self.problems
+
+    def rename(self, with_names: Callable[[str], str]) -> None:
+        """Replace the ids of servers in all findings, so that alerts and sentences stay equal."""
+        self.problems = [with_names(problem) for problem in self.problems]
+        self.notes = [with_names(note) for note in self.notes]
+        self.alerts = [
+            Alert(one.name, one.severity, with_names(one.cause), with_names(one.remedy))
+            for one in self.alerts
+        ]
 
     def as_builtins(self) -> Any:
         """For JSON."""
@@ -239,12 +249,7 @@ def add_local(
         report.add(from_sentence("ADDRESS_MISSING", WARNING, failure.message))
     for alert in crash_loops(cluster.folder):
         report.add(alert)
-    report.problems = [with_names(cluster, problem) for problem in report.problems]
-    report.notes = [with_names(cluster, note) for note in report.notes]
-    report.alerts = [
-        Alert(one.name, one.severity, *(with_names(cluster, s) for s in (one.cause, one.remedy)))
-        for one in report.alerts
-    ]
+    report.rename(lambda text: with_names(cluster, text))
 
 
 def _mount_report(ref: MountRef) -> MountReport:

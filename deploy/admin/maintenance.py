@@ -23,7 +23,7 @@ TRANSFER_TIMEOUT_MS = 30_000
 
 def start(target: Target, words: Sequence[str], duration_ms: int, *, force: bool) -> None:
     """Put servers in maintenance, and move the leadership away from them."""
-    chosen = _find(target, ask(target, ListMaintenance()).servers, words)
+    chosen = _find(target, _servers(target), words)
     try:
         windows = ask(target, StartMaintenance([one.server for one in chosen], duration_ms, force))
     except TideError as error:
@@ -31,11 +31,11 @@ def start(target: Target, words: Sequence[str], duration_ms: int, *, force: bool
             raise
         raise Failure(
             Exit.WRONG,
-            f"maintenance is refused: {error.detail}. Start or add other servers, end another"
-            " maintenance, or accept the outage with --force",
+            f"maintenance is refused: {target.with_names(error.detail)}. Start or add other"
+            " servers, end another maintenance, or accept the outage with --force",
         ) from None
     for risk in windows.risks:
-        say(f"warning: {risk}")
+        say(f"warning: {target.with_names(risk)}")
     if windows.successor:
         transfer_leadership(target, windows.successor, TRANSFER_TIMEOUT_MS)
         successor = next(one for one in windows.servers if one.server == windows.successor)
@@ -44,7 +44,7 @@ def start(target: Target, words: Sequence[str], duration_ms: int, *, force: bool
 
 def stop(target: Target, words: Sequence[str]) -> list[ServerWindow]:
     """End the maintenance of servers, or of all servers; those whose maintenance has ended."""
-    servers = ask(target, ListMaintenance()).servers
+    servers = _servers(target)
     chosen = _find(target, servers, words) if words else servers
     ending = [one for one in chosen if one.remaining_ms]
     if ending:
@@ -54,19 +54,26 @@ def stop(target: Target, words: Sequence[str]) -> list[ServerWindow]:
 
 def in_maintenance(target: Target) -> list[ServerWindow]:
     """The servers in maintenance."""
-    return [one for one in ask(target, ListMaintenance()).servers if one.remaining_ms]
+    return [one for one in _servers(target) if one.remaining_ms]
 
 
-def local_name(target: Target, one: ServerWindow) -> str:
-    """The name of a server in the cluster directory; empty: it has none."""
-    members = () if target.cluster is None else target.cluster.file.members
-    return next((member.name for member in members if member.server == one.server), "")
+def name_of(target: Target, one: ServerWindow) -> str:
+    """The unique name of a server; empty: it has none."""
+    return target.servers(one.role).label(one.server)
 
 
 def title(target: Target, one: ServerWindow) -> str:
     """How a message names a server."""
-    name = local_name(target, one) or f"{one.role} {server_name(ServerId(one.server))}"
-    return f"{name} on {on_one_line(one.host)}" if one.host else name
+    name = name_of(target, one) or f"{one.role} {server_name(ServerId(one.server))}"
+    return on_one_line(f"{name} on {one.host}" if one.host and ":" not in name else name)
+
+
+def _servers(target: Target) -> list[ServerWindow]:
+    """All servers. The target learns their names."""
+    servers = ask(target, ListMaintenance()).servers
+    for one in servers:
+        target.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
+    return servers
 
 
 def _find(target: Target, servers: list[ServerWindow], words: Sequence[str]) -> list[ServerWindow]:
@@ -80,7 +87,6 @@ def _matches(target: Target, servers: list[ServerWindow], word: str) -> list[Ser
     for role in (METASERVER, CHUNKSERVER):
         of_role = {one.server: one for one in servers if one.role == role}
         names = target.servers(role)
-        names.learn(ServerPlace(one.server, one.host, one.addresses) for one in of_role.values())
         matching += [of_role[one] for one in names.matching(word, [*of_role]) if one in of_role]
     by_id = [one for one in matching if server_name(ServerId(one.server)).startswith(word.lower())]
     if matching and len(by_id) < 2:

@@ -54,8 +54,7 @@ def name_servers(report: Report, target: Target) -> None:
             server.host = server.host or names[server.role].host_of(number)
     if len({server.host for server in report.servers if server.host}) > 1:
         report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
-    report.problems = [target.with_names(problem) for problem in report.problems]
-    report.notes = [target.with_names(note) for note in report.notes]
+    report.rename(target.with_names)
 
 
 def _counted(roles: Iterable[str]) -> str:

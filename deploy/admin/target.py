@@ -37,7 +37,7 @@ class Target:
         self._places: dict[str, dict[int, ServerPlace]] = {METASERVER: {}, CHUNKSERVER: {}}
         if self.cluster is not None:
             self.cluster.restore_identity()
-            self._learn(METASERVER, self.cluster.remote_members())
+            self.learn(METASERVER, self.cluster.remote_members())
 
     def reopen(self) -> Cluster:
         """Read the cluster file again, after its folder was locked."""
@@ -63,7 +63,7 @@ class Target:
         memory = self.memory()
 
         async def learned(configuration: Configuration) -> None:
-            self._learn(METASERVER, configuration.places)
+            self.learn(METASERVER, configuration.places)
             if memory is not None:
                 await memory.save(remembered_of(configuration))
 
@@ -78,9 +78,10 @@ class Target:
         """Note the hosts and addresses of all servers, which their names consist of."""
         for one in status.servers:
             if one.role in self._places:
-                self._learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
+                self.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
 
-    def _learn(self, role: str, places: Iterable[ServerPlace]) -> None:
+    def learn(self, role: str, places: Iterable[ServerPlace]) -> None:
+        """Note the hosts and addresses of servers with a role."""
         self._places[role] |= {place.server: place for place in places}
 
     def servers(self, role: str) -> ServerNames:

@@ -92,7 +92,7 @@ def list_(source: str, as_json: bool) -> None:
 def _fields(target: Target, one: ServerWindow) -> dict[str, str | int]:
     return {
         "role": one.role,
-        "name": admin.local_name(target, one),
+        "name": admin.name_of(target, one),
         "id": server_name(ServerId(one.server)),
         "host": one.host,
         "state": "up" if one.is_up else "down",

@@ -271,15 +271,18 @@ def test_running_servers_that_lost_their_address_are_reported(hosts, first, wait
         return [line for line in lines if "warning ADDRESS_UNREACHABLE" in line]
 
     wait_until(lambda: len(findings()) == 2)
-    assert all("gamma" in line for line in findings())
+    assert all("UNREACHABLE: gamma:" in line for line in findings())
     assert "ADDRESS_MISSING" in gamma.run("status DIR", check=False).stdout
     assert gamma.run("up DIR", check=False).returncode == 7
     refusal = alpha.run("maintenance start DIR alpha", check=False).stderr
     assert "no majority" in refusal
-    assert "cannot be reached at its recorded address" in refusal
+    assert "gamma:chunk-1 cannot be reached at its recorded address" in refusal
     gamma.run("cluster readdress DIR 10.77.0.103")
     wait_until(lambda: alpha.run("status DIR", check=False).returncode == 0)
-    alpha.run("maintenance start DIR alpha")
+    assert "alpha:chunk-1" in beta.run("maintenance start DIR alpha").stdout
+    said = beta.run("status DIR", check=False).stdout
+    assert said.count("is in maintenance") == 2
+    assert "notice MAINTENANCE: alpha:meta-1 is in" in said
 
 
 def test_servers_are_added_and_replaced_after_the_authority_was_replaced(hosts, first, wait_until):
