@@ -1,16 +1,20 @@
 """The report of ``tidefs cluster status``: the members of the group, and its problems."""
 
+from collections.abc import Collection
 from typing import Any
 
 import msgspec
 
+from ...fs.errors import TideError
 from ...fs.messages.hello import METASERVER
+from ...fs.messages.meta import GetStatus
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_fenced, is_lost
 from .group_view import (
     JOINING,
     LEADER,
     REMOVED,
+    VIEW_TIMEOUT_MS,
     GroupView,
     MemberView,
     full_disk,
@@ -52,6 +56,7 @@ class MemberReport(msgspec.Struct):
     snapshot_age_s: int  # -1: no snapshot was made or received since it started
     elections: int
     trouble: str
+    in_maintenance: bool = False
 
 
 class GroupReport(msgspec.Struct):
@@ -66,6 +71,8 @@ class GroupReport(msgspec.Struct):
     members: list[MemberReport]
     problems: list[str]
     verification: Verification | None
+    notes: list[str] = msgspec.field(default_factory=list)
+    """Sentences that need no action."""
 
     def as_builtins(self) -> Any:
         """For JSON."""
@@ -78,7 +85,7 @@ async def fetch_report(
     """Ask all members; ``now_ns`` is the wall clock."""
     observer = target.observer(client)
     view = await observer.observe()
-    report = group_report(target, view, now_ns)
+    report = group_report(target, view, now_ns, await _in_maintenance(client, view))
     if verify and report.reachable:
         report.verification = verification = await compare(target, observer, view)
         if verification.agree is not True:
@@ -87,8 +94,21 @@ async def fetch_report(
     return report
 
 
-def group_report(target: Target, view: GroupView, now_ns: int) -> GroupReport:
-    """The report for one view of the group."""
+async def _in_maintenance(client: RpcClient, view: GroupView) -> Collection[int]:
+    """The servers in maintenance. Without the leader's answer, no absence counts as planned."""
+    if view.leader is None:
+        return ()
+    try:
+        status = await client.ask(view.leader.addresses, GetStatus(), timeout_ms=VIEW_TIMEOUT_MS)
+    except TideError:
+        return ()
+    return status.in_maintenance
+
+
+def group_report(
+    target: Target, view: GroupView, now_ns: int, planned: Collection[int]
+) -> GroupReport:
+    """The report for one view of the group. ``planned``: the servers in maintenance."""
     leader = view.leader
     members = [_member(target, view, one, now_ns) for one in _in_order(target, view)]
     answers = [one.status for one in view.members if one.status is not None]
@@ -103,7 +123,12 @@ def group_report(target: Target, view: GroupView, now_ns: int) -> GroupReport:
         problems=[],
         verification=None,
     )
-    report.problems = _problems(target, view)
+    report.problems = _problems(target, view, planned)
+    for one, member in zip(_in_order(target, view), members, strict=True):
+        if one.server in planned:
+            member.in_maintenance = True
+            silent = " and does not answer" if one.status is None else ""
+            report.notes.append(f"{target.name_of(one.server)} is in maintenance{silent}")
     return report
 
 
@@ -149,13 +174,14 @@ def _member(target: Target, view: GroupView, one: MemberView, now_ns: int) -> Me
     return report
 
 
-def _problems(target: Target, view: GroupView) -> list[str]:
+def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list[str]:
     found = []
     if view.leader is None:
         error = no_leader_error(view)
-        found.append(error.detail or str(error))
+        found.append(target.with_names(error.detail or str(error)))
     for one in _in_order(target, view):
-        found += _problem_here(target, one) or _problem_of(target, view, one)
+        if one.status is not None or one.server not in planned:
+            found += _problem_here(target, one) or _problem_of(target, view, one)
     if view.configuration is not None and view.configuration.voters_before:
         found.append("a change of the members is in progress: it will complete by itself")
     return found

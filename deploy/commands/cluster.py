@@ -223,7 +223,7 @@ def _lines(report: GroupReport) -> list[str]:
     """The report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
-    lines += [f"  {problem}" for problem in report.problems]
+    lines += [f"  {sentence}" for sentence in (*report.problems, *report.notes)]
     if report.verification is not None and report.verification.agree:
         lines.append(f"  {report.verification.sentence}")
     return [*lines, "", *table([HEADING, *(_row(member) for member in report.members)])]

@@ -8,6 +8,7 @@ import sys
 import pytest
 import trio
 from click.testing import CliRunner
+from msgspec.structs import replace
 from tidefs.deploy.admin import group_view, membership, rpc_client, target
 from tidefs.deploy.admin.group_view import GroupObserver
 from tidefs.deploy.admin.rpc_client import Way, run_with_client
@@ -152,6 +153,18 @@ class TestStatus:
         group.members[0].stop()
         report, _ = report_of(group, of=2)
         assert f"the leader, metaserver {group.members[0].id}, does not" in report["problems"][0]
+
+    def test_only_an_absence_in_maintenance_is_healthy(self, group_of):
+        group = group_of(5)
+        planned = replace(group.cluster_status(), in_maintenance=[3])
+        group.members[0].rules[GetStatus] = lambda member, request: planned
+        group.members[2].stop()
+        report, exit_code = report_of(group)
+        assert exit_code == Exit.OK
+        assert [one["role"] for one in report["members"] if one["in_maintenance"]] == ["down"]
+        assert "is in maintenance and does not answer" in run("status", group).output
+        group.members[3].stop()
+        assert report_of(group)[1] == Exit.WRONG
 
     def test_one_whose_disk_is_full(self, group_of):
         group = group_of(3)
