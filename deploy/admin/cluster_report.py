@@ -18,7 +18,7 @@ from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
-from .group_view import LEADER, START_OTHERS, GroupView, full_disk
+from .group_view import JOINING, LEADER, REMOVED, START_OTHERS, GroupView, full_disk
 from .mount_client import connection_of
 from .target import with_names
 
@@ -216,7 +216,11 @@ def add_full_disks(report: Report, view: GroupView) -> None:
 
 
 def add_local(
-    report: Report, cluster: Cluster, running: dict[str, int], users: list[MountRef]
+    report: Report,
+    cluster: Cluster,
+    running: dict[str, int],
+    users: list[MountRef],
+    view: GroupView,
 ) -> None:
     """Add members that only the folder knows, and the reasons why members do not work."""
     report.cluster = cluster.file.cluster
@@ -240,7 +244,11 @@ def add_local(
         )
         server.name = member.name
         server.pid = running.get(member.name, 0)
-        _judge(report, cluster, member, server)
+        if alert := membership_alert(cluster, member, view):
+            server.state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
+            report.add(alert)
+        else:
+            _judge(report, cluster, member, server)
         members.append(server)
     report.servers = [*members, *known.values()]
     try:
@@ -269,6 +277,31 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
             if note is not None:
                 connection = connection_of(mount)
                 report.mounts.append(MountReport(mount.point, note.pid, note.driver, connection))
+
+
+def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
+    """The next command for a metaserver of the directory that is not in the leader's group."""
+    group, seen = view.configuration, view.find(member.server)
+    if member.role != METASERVER or view.leader is None or group is None:
+        return None
+    if member.server in (*group.voters, *group.voters_before, *group.learners):
+        return None
+    if member.server in group.removed and not is_fenced(cluster.member_folder(member)):
+        cause = f"{member.name} was removed from the group, or replaced"
+        remedy = f"`tidefs cluster remove {cluster.folder} {member.name}` retires it"
+        return Alert("METASERVER_REMOVED", WARNING, cause, remedy)
+    if seen is None or seen.status is None or seen.status.role != JOINING:
+        return None
+    if member.joining:
+        return from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member))
+    remedy = f"`tidefs cluster replace {cluster.folder} {member.name}` replaces the lost one"
+    if not member.replaces:
+        where = cluster.addresses(member)[-1].removeprefix("tcp:")
+        remedy = (
+            f"add two at once with `tidefs cluster add {cluster.folder} --address {where} --address"
+            f" OTHER:PORT`, or replace a member with `tidefs cluster replace {cluster.folder} HOST`"
+        )
+    return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
 
 def _judge(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:

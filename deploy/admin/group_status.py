@@ -10,6 +10,7 @@ from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import GetStatus
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_folders import is_fenced, is_lost
+from .cluster_report import membership_alert
 from .group_view import (
     JOINING,
     LEADER,
@@ -181,13 +182,13 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
         found.append(target.with_names(error.detail or str(error)))
     for one in _in_order(target, view):
         if one.status is not None or one.server not in planned:
-            found += _problem_here(target, one) or _problem_of(target, view, one)
+            found += _problem_here(target, view, one) or _problem_of(target, view, one)
     if view.configuration is not None and view.configuration.voters_before:
         found.append("a change of the members is in progress: it will complete by itself")
     return found
 
 
-def _problem_here(target: Target, one: MemberView) -> list[str]:
+def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]:
     """Problems that the folder of the cluster shows."""
     local = target.cluster
     member: Member | None = None
@@ -196,8 +197,8 @@ def _problem_here(target: Target, one: MemberView) -> list[str]:
         member = found[0] if found else None
     if local is None or member is None:
         return []
-    if member.joining:
-        return [local.joining_message(member)]
+    if (alert := membership_alert(local, member, view)) or member.joining:
+        return [alert.sentence() if alert else local.joining_message(member)]
     if one.status is not None:
         return []
     if is_lost(folder := local.member_folder(member)) or is_fenced(folder):

@@ -89,9 +89,8 @@ def look(target: Target) -> tuple[Report, Exit]:
         add_full_disks(report, view)
         target.learn_servers(status)
     if target.cluster is not None:
-        add_local(
-            report, target.cluster, target.cluster.running(), live_refs(target.cluster.folder)
-        )
+        cluster = target.cluster
+        add_local(report, cluster, cluster.running(), live_refs(cluster.folder), view)
     else:
         add_mounts(report, target.addresses)
     name_servers(report, target)

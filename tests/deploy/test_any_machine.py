@@ -213,7 +213,13 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
     assert "has 3 members" in gamma.run(f"cluster add DIR {' '.join(waiting)}").stdout
 
     delta.join(beta, *BOTH)
+    said = delta.run("status DIR", check=False).stdout
+    assert "METASERVER_WAITING: meta-1 waits to join" in said
+    assert "SERVER_UNREACHABLE: meta-1" not in said
     delta.run("cluster replace DIR alpha")
+    for command in ("status DIR", "cluster status DIR"):
+        said = alpha.run(command, check=False).stdout
+        assert f"or replaced: `tidefs cluster remove {alpha.directory} meta-1`" in said
     alpha.run("chunkserver drain DIR chunk-1")
     alpha.run("chunkserver remove DIR chunk-1")
     alpha.run("cluster remove DIR meta-1")
