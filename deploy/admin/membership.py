@@ -144,7 +144,7 @@ def check_growth(now: Configuration, more: int, what: str) -> None:
     """Failure(USAGE) when the group cannot have so many more members; ``what`` is the option."""
     if more < 1:
         raise Failure(Exit.USAGE, f"{what}: there is nothing to add")
-    check_odd(len(now.voters) + more, f"{len(now.voters)} metaservers and {what}")
+    check_odd(len(now.voters) + more, f"adding {more} to a group of {len(now.voters)}")
 
 
 def check_removal(
@@ -164,7 +164,7 @@ def check_removal(
             " files; `tidefs down` stops a cluster",
         )
     if not replaced and len(rest) < len(now.voters):
-        check_odd(len(rest), f"{len(now.voters)} metaservers without {names}")
+        check_odd(len(rest), f"removing {names} from a group of {len(now.voters)}")
     size = len(now.voters) if replaced else len(rest)
     down = [one for one in rest if one not in view.up()]
     if len(rest) - len(down) < size // 2 + 1:

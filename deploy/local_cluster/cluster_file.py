@@ -135,9 +135,9 @@ def check_odd(metaservers: int, what: str) -> None:
     if metaservers % 2 == 0:
         raise Failure(
             Exit.USAGE,
-            f"{what}: {metaservers} metaservers survive no more failures than {metaservers - 1},"
-            f" for a majority of {metaservers} is {metaservers // 2 + 1}; have"
-            f" {metaservers - 1} or {metaservers + 1} of them",
+            f"{what}: the number of metaservers must be odd, because {metaservers} survive no more"
+            f" failures than {metaservers - 1}; have {metaservers - 1} or {metaservers + 1} of"
+            " them",
         )
 
 

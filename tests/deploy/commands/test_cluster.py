@@ -304,6 +304,7 @@ class TestAdd:
         group = group_of(1, joining=1)
         words = refused(Exit.USAGE, "add", group, f"--address={group.members[1].address}")
         assert "survive no more failures than 1" in words
+        assert "adding 1 to a group of 1: the number of metaservers must be odd" in words
         assert "have 1 or 3" in words
 
     def test_one_that_is_not_waiting(self, group_of, tmp_path_factory):
