@@ -161,7 +161,12 @@ def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -
         change_members(target, [cluster.place(new)], current_members(now, new.replaces), timeout_ms)
         with locked(cluster.folder, say):
             member_slots.confirm_members(target.reopen(), [new.server])
-    return [*done, f"{new.name} is a member again, as server {_id(new.server)}", _size(target)]
+    names, own_host = target.servers(METASERVER), cluster.place(new).host
+    elsewhere = [one for one in new.replaces if names.host_of(one) not in ("", own_host)]
+    done.append(
+        f"{new.name} is a member {'now' if elsewhere else 'again'}, as server {_id(new.server)}"
+    )
+    return [*done, *(_has_left(target, one) for one in elsewhere), _size(target)]
 
 
 def replace_running(target: Target, word: str, address: str, timeout_ms: int) -> list[str]:

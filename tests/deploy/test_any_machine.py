@@ -216,7 +216,9 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
     said = delta.run("status DIR", check=False).stdout
     assert "METASERVER_WAITING: meta-1 waits to join" in said
     assert "SERVER_UNREACHABLE: meta-1" not in said
-    delta.run("cluster replace DIR alpha")
+    said = delta.run("cluster replace DIR alpha").stdout
+    assert "meta-1 is a member now" in said
+    assert "`tidefs cluster remove DIR meta-1` on alpha" in said
     for command in ("status DIR", "cluster status DIR"):
         said = alpha.run(command, check=False).stdout
         assert f"or replaced: `tidefs cluster remove {alpha.directory} meta-1`" in said
