@@ -70,7 +70,7 @@ def parse_address(text: str) -> Address:
     host, _, port = rest.rpartition(":")
     if kind != "tcp" or not host:
         raise TideError(Code.INVALID, f"{text!r} is not an address; {FORMS}")
-    if not (port.isascii() and port.isdigit() and int(port) < 1 << 16):
+    if not (port.isascii() and port.isdigit() and len(port) <= 5 and int(port) < 1 << 16):
         raise TideError(Code.INVALID, f"{text!r}: {port!r} is not a port (0 to 65535)")
     return Address(text, "", host.strip("[]"), int(port))
 

@@ -23,6 +23,8 @@ PROBE_EVERY_MS = 10_000
 RETRY_AFTER_MS = 3_000
 PROBE_TIMEOUT_MS = 3_000
 PARALLEL_PROBES = 16
+ADDRESSES_PROBED_MAX = 8
+REASON_MAX = 500
 _LOOPBACK = ("tcp:127.", "tcp:[::1]:", "tcp:localhost:")
 
 
@@ -67,7 +69,7 @@ class Reachability:
                     reasons.append(await self._failure_at(server, address))
                     if not reasons[-1]:
                         return
-            failed[server] = "; ".join(reasons)
+            failed[server] = "; ".join(reasons)[:REASON_MAX]
 
         async with trio.open_nursery() as nursery:
             for place in places:
@@ -79,7 +81,7 @@ class Reachability:
         """The leader's machine cannot lose its loopback addresses, so those need no probe."""
         found = [one for one in place.addresses if one.startswith("tcp:")]
         is_local = place.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
-        return [] if is_local else found
+        return [] if is_local else found[:ADDRESSES_PROBED_MAX]
 
     async def _failure_at(self, server: int, address: str) -> str:
         """Why a handshake with the server fails; empty: it succeeds."""

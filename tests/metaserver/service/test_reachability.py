@@ -88,3 +88,11 @@ async def test_maintenance_does_not_rely_on_an_unreachable_server(
     assert (await client.call(StartMaintenance([13], HOUR_MS))).risks == []
     risks = (await client.call(StartMaintenance([11], HOUR_MS, True))).risks
     assert risks == ["a write needs 2 chunkservers, and 1 would be left"]
+
+
+async def test_a_malformed_address_is_only_unreachable(server):
+    await register(server, 11, await listen(server, 11))
+    await register(server, 12, "tcp:127.0.0.1:" + "9" * 5_000)
+    client = await server.client()
+    refusal = await refused(Code.IN_USE, client.call(StartMaintenance([11], HOUR_MS)))
+    assert "on host12 cannot be reached" in refusal.detail
