@@ -9,7 +9,7 @@ import shutil
 from contextlib import ExitStack
 
 import pytest
-from tidefs.tests.conftest import clear
+from tidefs.tests.conftest import Stage, clear
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.deploy.server_room import Server, found
 from tidefs.tests.deploy.synced_files import SyncedFiles
@@ -111,13 +111,15 @@ class Site:
 
 
 @pytest.fixture
-def site(stage):
+def site(tmp_path_factory, _clean_machine):
     if os.geteuid() or not all(map(shutil.which, ("ip", "mkfs.ext4"))):
         pytest.skip("needs root, iproute2 and mkfs.ext4")
     if not os.path.exists("/dev/loop-control"):
         pytest.skip("needs loop devices")
     with Net([*NAMES, "laptop"]) as net, ExitStack() as stack:
-        servers = []
+        # With a long path, the sockets of all machines would be in one directory below /run.
+        stage, servers = tmp_path_factory.mktemp("site"), []
+        stack.callback(Stage(stage).close)
         for name in NAMES:
             servers.append(Server(net, name, stage))
             stack.callback(servers[-1].power_off)
