@@ -61,6 +61,12 @@ def test_a_laptop_is_let_in_while_a_metaserver_is_down(source, stage):
 def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
     own = stage / "tidefs" / "identities" / "sea"
     foreign = new_authority("sea").certificate
+
+    def forget_addresses(file):
+        file.write_text("tcp:other:1")
+        assert call("status", source).returncode == Exit.OK, "the members are remembered, too"
+        (own / "members").unlink()
+
     for name, spoil, words in [
         ("key.pem", lambda file: file.chmod(0o644), "chmod 600"),
         ("key.pem", lambda file: file.unlink(), "new identity"),
@@ -68,12 +74,12 @@ def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
         ("authority.pem", lambda file: file.write_bytes(b"\xff"), "new identity"),
         ("authority.pem", lambda file: file.write_text(""), "new identity"),
         ("authority.pem", lambda file: file.write_bytes(foreign), "not of this cluster"),
-        ("addresses", lambda file: file.write_text("tcp:other:1"), "name the server as it did"),
+        ("addresses", forget_addresses, "name the server as it did"),
     ]:
         good = (own / name).read_bytes()
         spoil(own / name)
         done = call("status", source, check=False)
-        assert done.returncode != Exit.OK
+        assert done.returncode != Exit.OK, words
         assert words in done.stdout + done.stderr
         assert "Traceback" not in done.stderr
         (own / name).write_bytes(good)
