@@ -78,8 +78,8 @@ def unwrapped(text: str) -> str:
 
 
 def _check_not_mistyped(text: str, reason: str = "") -> None:
-    """Failure(USAGE) for a path that was probably meant as an address or a token, unless a cluster
-    is there. An empty file system in its place would take the files that belong on the servers."""
+    """Failure(USAGE) for a path that was probably meant as an address or a token, unless it holds
+    a cluster. A new local file system would receive the files that belong on the servers."""
     if text.startswith(_EXPLICIT_PATH) or os.path.exists(os.path.join(text, CLUSTER_FILE)):
         return
     first = "".join(text.partition("/")[0].split())
