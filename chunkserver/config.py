@@ -33,9 +33,9 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     metrics: str = ""
     """The address of the HTTP endpoint for Prometheus; empty: there is none."""
     identity: str = ""
-    """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    """A directory with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
-    """The folder with the authority (`fs/access/authority_files.py`), if that is another one."""
+    """The directory with the authority (`fs/access/authority_files.py`), if that is another one."""
     ready_file: str = ""
     journal_segment: Size = Size(SEGMENT_BYTES)
     scrub: Size = Size(4 * MIB)

@@ -45,9 +45,9 @@ async def run_node(
     """Serve until ``stopping`` is set, then write everything to stable storage.
 
     Cancellation has the effect of a kill. ``task_status`` is started with the addresses as soon as
-    the server listens. TideError: FOREIGN_FOLDER or CORRUPT for the data folder, INVALID for an
+    the server listens. TideError: FOREIGN_FOLDER or CORRUPT for the data directory, INVALID for an
     address that cannot be listened on, DEVICE_ERROR when no disk is left.
-    ``ports.disk`` is the data folder; further disks need ``directories``.
+    ``ports.disk`` is the data directory; further disks need ``directories``.
     """
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     settings = Settings(config.server, config.capacity, config.journal_segment, files_max)

@@ -160,7 +160,7 @@ async def open_client(
     """
     mode = options.mode
     who = SessionOwner(
-        identity.host, identity.pid, options.timeout_ms, promises=claims or mode.promises
+        identity.host, identity.pid, options.timeout_ms, leases=claims or mode.leases
     )
     meta = MetaClient(ports, identity.addresses, who, identity.readdress, counters, identity.memory)
     tasks: trio.Nursery = await nursery.start(_hold_tasks)
@@ -193,7 +193,7 @@ async def open_client(
         ports.clock,
         mode,
         tasks,
-        patience_ms=options.timeout_ms,
+        timeout_ms=options.timeout_ms,
         cache_bytes=CACHE_BYTES if mode.sessions else options.cache_bytes or CACHE_BYTES,
         host=identity.host,
         access_times=AccessTimes.NEVER if options.read_only else options.access_times,

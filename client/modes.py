@@ -16,7 +16,7 @@ class Ground(Enum):
 
     NEVER = "never"
     UNTIL = "until a time"
-    PROMISED = "until recalled, and while the session lives"
+    LEASED = "until recalled, and while the session lives"
 
 
 class Trust(NamedTuple):
@@ -55,7 +55,7 @@ class Mode(NamedTuple):
     """The kernel caches no pages, so every read(2) and write(2) comes here."""
     write_through: bool
     """A write is committed before it returns; else at close or fsync, or when much is dirty."""
-    promises: bool = False
+    leases: bool = False
     """The servers promise attributes, names and bytes, and recall a promise before they change.
     Each read(2) returns one promised version, and each write(2) needs an exclusive promise."""
     write_back: bool = False
@@ -100,26 +100,26 @@ MODES: dict[str, Mode] = {
             name="strict",
             model="sequential",
             fresh="always: nothing changes before what is believed here is recalled",
-            attributes=Trust(Ground.PROMISED),
-            entries=Trust(Ground.PROMISED),
+            attributes=Trust(Ground.LEASED),
+            entries=Trust(Ground.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,
             write_through=True,
-            promises=True,
+            leases=True,
             write_back=True,
         ),
         Mode(
             name="afs",
             model="sessions",
             fresh="open(2): nothing changes before what is believed here is recalled",
-            attributes=Trust(Ground.PROMISED),
-            entries=Trust(Ground.PROMISED),
+            attributes=Trust(Ground.LEASED),
+            entries=Trust(Ground.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,
             write_through=False,
-            promises=True,
+            leases=True,
             write_back=True,
             sessions=True,
         ),
@@ -127,13 +127,13 @@ MODES: dict[str, Mode] = {
             name="coda",
             model="sessions, also without servers",
             fresh="open(2), as afs; without servers: what this machine had last",
-            attributes=Trust(Ground.PROMISED),
-            entries=Trust(Ground.PROMISED),
+            attributes=Trust(Ground.LEASED),
+            entries=Trust(Ground.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,
             write_through=False,
-            promises=True,
+            leases=True,
             write_back=True,
             sessions=True,
             disconnects=True,

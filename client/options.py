@@ -47,7 +47,7 @@ class MountOptions(NamedTuple):
     """How long a request may take on a soft mount; None: hard, it waits for ever."""
     cache_bytes: int | None = None
     """Of memory, or in some modes of this machine's disk; None: as much as is usual there."""
-    cache_folder: str | None = None
+    cache_directory: str | None = None
     """Where a mode keeps files that does so on disk; None: with the user's other caches."""
     fsync_publishes: bool = False
     """Where closing a file publishes it: whether fsync(2) does so too."""
@@ -197,7 +197,7 @@ OPTIONS: dict[str, _Option] = {
         "memory (modes afs and coda: disk) for cached bytes, such as 1GiB",
     ),
     "cache_dir": _Option(
-        "cache_folder",
+        "cache_directory",
         _absolute,
         None,
         "modes afs and coda: a folder on a local disk for cached files",

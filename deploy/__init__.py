@@ -1,1 +1,1 @@
-"""How TideFS is run: the ``tidefs`` command, clusters in a folder, and administration."""
+"""How TideFS is run: the ``tidefs`` command, clusters in a directory, and administration."""

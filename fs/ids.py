@@ -12,7 +12,7 @@ ChunkVersion = NewType("ChunkVersion", int)
 """``term << 32 | counter``: unique for each grant, also among those of two leaders."""
 
 ServerId = NewType("ServerId", int)
-"""63 random bits, chosen when the data folder of a server is formatted."""
+"""63 random bits, chosen when the data directory of a server is formatted."""
 
 SessionId = NewType("SessionId", int)
 """The log index of the entry that opened the session, which makes it unique."""

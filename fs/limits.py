@@ -70,23 +70,23 @@ LOCK_ASK_AGAIN_MS = 3_000  # a client that waits for a lock asks for its state: 
 APPEND_TURN_MS = 50  # how long a mount keeps its turn to append to a file if nobody else waits
 
 # Promises.
-PROMISES_MAX = 1 << 19  # of all sessions together; the oldest are recalled to make room
+LEASES_MAX = 1 << 19  # of all sessions together; the oldest are recalled to make room
 DOWNGRADED_MIN = 256  # with fewer exclusive promises a snapshot just recalls them
-PROMISES_RECALLED_AT_ONCE = PROMISES_MAX // 64  # to make room
+LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64  # to make room
 # how long a reply may take to reach the kernel, which counts a lease from then
 KERNEL_LEASE_MARGIN_MS = 1_000
 KERNEL_NAMES_MS = 10 * 365 * 24 * 3_600_000  # the kernel keeps names until it is told to drop them
 # lookups of names that were invalidated, before the kernel may keep them again
 KERNEL_NAMES_ASKED_MIN = 32
-KERNEL_BYTES_PATIENCE_MS = 10
+KERNEL_BYTES_TIMEOUT_MS = 10
 KERNEL_HEARD_CHECK_US = 500
-KERNEL_DOOR_PATIENCE_MS = 20  # after that, check whether the caller itself holds what is waited for
-KERNEL_DOOR_PATIENCES_MAX = 25  # after that it is certain, whatever the caller does
+KERNEL_DOOR_TIMEOUT_MS = 20  # after that, check whether the caller itself holds what is waited for
+KERNEL_DOOR_TIMEOUTS_MAX = 25  # after that it is certain, whatever the caller does
 KERNEL_SENT_BACK_MS = 60_000  # how long the client remembers that a system call was restarted
 KERNEL_LATE_REPLY_MS = 1  # how soon the kernel is asked again whether it has processed a reply
-RECALL_PATIENCE_MS = SESSION_LEASE_MS // 3  # a client that needs longer for a recall answers BUSY
+RECALL_TIMEOUT_MS = SESSION_LEASE_MS // 3  # a client that needs longer for a recall answers BUSY
 # a client that did not get an inode exclusively by then asks again
-CLAIM_PATIENCE_MS = CALL_TIMEOUT_MS // 2
+CLAIM_TIMEOUT_MS = CALL_TIMEOUT_MS // 2
 
 # Modification logs of clients.
 REINTEGRATED_BYTES_MAX = 512 * KIB  # of small files in one entry
@@ -94,8 +94,8 @@ LOG_MAX_CHANGES = 4_096  # with a longer log, changes wait for the servers
 LOG_MAX_BYTES = 8 * MIB
 KEPT_FILE_MAX_BYTES = 8 * MIB  # bytes of a new file that no server knows yet
 # free space on the chunkservers; with less, writers wait for the servers
-ROOM_TO_KEEP_BYTES = 1 * GIB
-ROOM_KNOWN_MS = 1_000  # how long the client relies on that free space
+SPACE_TO_KEEP_BYTES = 1 * GIB
+SPACE_KNOWN_MS = 1_000  # how long the client relies on that free space
 WRITE_BACK_MS = 1_000  # how long a change may exist on this client only
 CLAIM_AGAIN_MS = 5_000  # how long an inode that another client wanted to see is not claimed again
 
@@ -146,7 +146,7 @@ SNAPSHOT_PIECES_IN_FLIGHT = 4
 # without a reply to a piece by then, the connection is closed and opened again
 SNAPSHOT_PIECE_MS = 3_000
 SNAPSHOT_SYNC_BYTES = 32 * MIB  # unsynced bytes of an incoming snapshot
-ROOM_LOOK_MS = 500  # how often a leader checks whether its disk is nearly full
+SPACE_LOOK_MS = 500  # how often a leader checks whether its disk is nearly full
 SNAPSHOT_LOOK_MS = 100  # how often a leader looks for members that need a snapshot
 SNAPSHOT_RETRY_MAX_MS = 2_000
 SNAPSHOT_BUSY_MS = 200  # how soon to ask again while a snapshot is verified and installed
@@ -206,11 +206,11 @@ SPARSE_MIN_BYTES = 8 * MIB  # the fetch of a smaller file does not ask for holes
 FINGERPRINTED_MAX_BYTES = 16 * MIB  # in one GetFingerprints
 ASSEMBLED_PARTS_MAX = 4_096  # in one AssembleChunk
 ASSEMBLED_SOURCES_MAX = 16
-DATA_PATIENCE_MS = 30_000
+DATA_TIMEOUT_MS = 30_000
 RELEASE_BATCH_MS = 200
 READINGS_BATCH_MS = 5_000  # how long an access time may exist on this client only
 READINGS_AT_END_MS = 1_000  # how long an unmount waits for them
-INTERRUPT_PATIENCE_MS = 2_000  # how long a request continues when a signal ends its caller
+INTERRUPT_TIMEOUT_MS = 2_000  # how long a request continues when a signal ends its caller
 INTERRUPT_CHECK_MS = 250  # how often the client checks whether a signal will end the caller
 RELEASES_MAX = 1_024  # inodes in one Release
 SOFT_TIMEOUT_MS = 60_000
@@ -249,10 +249,10 @@ assert RESUME_PIECES_MAX * (9 + 29) < FRAME_HEADER_MAX_BYTES
 assert LOCKS_PER_SESSION_MAX * (9 + 19) < FRAME_HEADER_MAX_BYTES, "GetSessionLocks fits"
 assert LOCKS_LISTED_MAX * (NAME_MAX_BYTES + 90) < FRAME_HEADER_MAX_BYTES, "and so does ListLocks"
 assert CONFIRMED_MAX <= READDIR_ENTRIES_MAX
-assert READDIR_ENTRIES_MAX < PROMISES_RECALLED_AT_ONCE < PROMISES_MAX, (
+assert READDIR_ENTRIES_MAX < LEASES_RECALLED_AT_ONCE < LEASES_MAX, (
     "there is room for the promises of one reply"
 )
-assert PROMISES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "and they fit into one Recall"
+assert LEASES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "and they fit into one Recall"
 assert REINTEGRATED_BYTES_MAX + INLINE_MAX_BYTES <= ENTRY_PAYLOAD_MAX_BYTES, "a batch fits"
 assert HEARTBEAT_MS * 3 < CHUNKSERVER_DEAD_MS
 assert NFS_TRUST_MIN_MS <= NFS_TRUST_MAX_MS

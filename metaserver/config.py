@@ -44,7 +44,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     listen: list[str]
     host: str = ""
     members: list[MemberConfig] = msgspec.field(default_factory=list)
-    """The group: its founders when the folder is formatted, later the addresses of its members,
+    """The group: its founders when the directory is formatted, later the addresses of its members,
     which take precedence over those in the log. Empty: a group of one."""
     raft_heartbeat: Duration = Duration(RAFT_HEARTBEAT_MS)
     """The interval of a leader's heartbeats."""
@@ -56,9 +56,9 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     metrics: str = ""
     """The address of the HTTP endpoint for Prometheus; empty: there is none."""
     identity: str = ""
-    """A folder with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    """A directory with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
     access: str = ""
-    """The folder with the authority (`fs/access/authority_files.py`), if that is another one."""
+    """The directory with the authority (`fs/access/authority_files.py`), if that is another one."""
     ready_file: str = ""
     root_mode: int = 0o755
     root_uid: int = 0
@@ -101,7 +101,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),
             ("log_segment", self.log_segment > LOG_RECORD_MAX_BYTES, _SEGMENT),
             ("raft_heartbeat", self.raft_heartbeat > 0, "must be at least 1ms"),
-            ("election_timeout", self.election_timeout >= 4 * self.raft_heartbeat, _PATIENCE),
+            ("election_timeout", self.election_timeout >= 4 * self.raft_heartbeat, _TIMEOUT),
             ("members", len(self.members) <= MEMBERS_MAX, f"can be {MEMBERS_MAX} at most"),
         ):
             if not good:
@@ -126,7 +126,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
                     )
 
     def founders(self, name: str) -> list[ServerPlace]:
-        """The founders of the group, when its folders are formatted. BAD_CONFIG as in ``check``."""
+        """The founders of the group, when its directories are formatted. BAD_CONFIG as in
+        ``check``."""
         if not self.members:
             return [self.own_place]
         if self.server not in [member.server for member in self.members]:
@@ -159,4 +160,4 @@ def _bad_member(name: str, why: str) -> TideError:
 
 _CLUSTER = f"must be a name of 1 to {CLUSTER_ID_MAX_BYTES} bytes"
 _SEGMENT = f"must be more than {LOG_RECORD_MAX_BYTES} bytes, the largest record"
-_PATIENCE = "must be at least four times raft_heartbeat: some heartbeats may be lost"
+_TIMEOUT = "must be at least four times raft_heartbeat: some heartbeats may be lost"

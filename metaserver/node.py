@@ -35,12 +35,12 @@ from .service.member_status import MemberView
 from .service.monitoring.monitor import Monitor
 from .service.router import Router
 from .service.term import Term
-from .storage.data_folder import open_folder
+from .storage.data_directory import open_directory
 from .storage.fence_mark import check_not_fenced, mark_fenced
 from .storage.recovery import Recovered, recover
 from .storage.store import Stores
 
-ALONE_PATIENCE_MS = 3_000
+ALONE_TIMEOUT_MS = 3_000
 
 log = logging.getLogger(__name__)
 
@@ -61,11 +61,11 @@ async def run_node(
     is alone in its group had time to become its leader by then. ``access``: None: everybody may use
     the server.
 
-    TideError: FOREIGN_FOLDER or CORRUPT for what is in the data folder, INVALID for an address
+    TideError: FOREIGN_FOLDER or CORRUPT for what is in the data directory, INVALID for an address
     that cannot be listened on, DEVICE_ERROR when the disk of the log fails.
     """
     identity = Identity(config.cluster, METASERVER, config.server)
-    founders = await open_folder(ports.disk, identity, config.data, config.own_place)
+    founders = await open_directory(ports.disk, identity, config.data, config.own_place)
     await check_not_fenced(ports.disk)
     recovered = await recover(ports.disk, stores, config.cluster, segment_bytes=config.log_segment)
     driver = await start_driver(config, ports, recovered, founders)
@@ -201,7 +201,7 @@ class _Node:
         """Wait until this member leads, if it is alone in its group. It needs no election; only a
         full disk keeps it from leading."""
         if self._driver.core.configuration.voters == [self._config.server]:
-            with trio.move_on_after(ALONE_PATIENCE_MS / 1000):
+            with trio.move_on_after(ALONE_TIMEOUT_MS / 1000):
                 await self._router.wait_leading()
 
     async def hand_over(self) -> None:

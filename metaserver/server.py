@@ -26,7 +26,7 @@ from ..fs.process.process import (
 from ..fs.rpc.handshake import Identity
 from .config import MetaserverConfig
 from .node import run_node
-from .storage.data_folder import format_folder
+from .storage.data_directory import format_directory
 from .storage.store_lmdb import LmdbStores
 
 
@@ -66,9 +66,9 @@ def metaserver(config_path: str, formatting: bool, join: bool) -> None:
 
 
 async def _format(config_path: str, join: bool) -> bool:
-    """Format the data folder that a configuration names; False when that was done before.
+    """Format the data directory that a configuration names; False when that was done before.
 
-    TideError: BAD_CONFIG, or FOREIGN_FOLDER for a folder that is in use for something else.
+    TideError: BAD_CONFIG, or FOREIGN_FOLDER for a directory that is in use for something else.
     """
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
@@ -76,7 +76,7 @@ async def _format(config_path: str, join: bool) -> bool:
     set_up(config.log_level)
     with locked(config.data, METASERVER):
         identity = Identity(config.cluster, METASERVER, config.server)
-        return await format_folder(RealDisk(config.data), identity, config.data, founders)
+        return await format_directory(RealDisk(config.data), identity, config.data, founders)
 
 
 async def _run_server(config_path: str) -> None:
@@ -86,14 +86,14 @@ async def _run_server(config_path: str) -> None:
     set_up(config.log_level)
     use_memory_freely()
     allow_many_files()
-    folder = config.data
-    with locked(folder, METASERVER):
-        disk = RealDisk(folder)
+    directory = config.data
+    with locked(directory, METASERVER):
+        disk = RealDisk(directory)
         ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
         if config.identity:
             trusted = config.access or config.identity
             ports, access = secured(ports, config.identity, trusted, RealDisk(trusted))
-        stores = LmdbStores(disk, folder, config.cluster)
+        stores = LmdbStores(disk, directory, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 
         def stop() -> None:

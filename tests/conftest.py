@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from tidefs.deploy.admin.target import Target
 from tidefs.deploy.commands.status import look
 from tidefs.deploy.local_cluster import cluster_file
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.tests import patient_clock, tiers, waiting
 from tidefs.tests.depth import DEPTH
 from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
@@ -47,26 +47,26 @@ settings.load_profile("tidefs")
 
 
 class Stage:
-    """A folder for clusters and mounts, which leaves nothing behind.
+    """A directory for clusters and mounts, which leaves nothing behind.
 
-    A file in a fixed place names the folder for as long as it is in use; it is locked by the
+    A file in a fixed place names the directory for as long as it is in use; it is locked by the
     process that uses it. Whoever finds one that is not locked cleans up after a killed run.
     """
 
     RECORDS = Path(tempfile.gettempdir()) / f"tidefs-tests-{os.getuid()}"
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.RECORDS.mkdir(mode=0o700, exist_ok=True)
         self.path = self.RECORDS / uuid.uuid4().hex
         self.record = self.path.open("w")
         fcntl.flock(self.record, fcntl.LOCK_EX)
-        json.dump(str(folder), self.record)
+        json.dump(str(directory), self.record)
         self.record.flush()
 
     def close(self):
-        """Unmount and stop everything below the folder."""
-        clear(self.folder)
+        """Unmount and stop everything below the directory."""
+        clear(self.directory)
         self.path.unlink()
         self.record.close()
 
@@ -77,49 +77,50 @@ class Stage:
             with contextlib.suppress(FileNotFoundError), path.open() as record:
                 try:
                     fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    folder = Path(json.load(record))
+                    directory = Path(json.load(record))
                 except (BlockingIOError, ValueError):
                     continue
                 if os.fstat(record.fileno()).st_nlink:  # else its user has just cleaned up
-                    clear(folder)
+                    clear(directory)
                     path.unlink()
 
 
-def clear(folder):
-    """End every mount and every server below a folder, by force where asking does not help."""
-    folder = folder.resolve()
-    for point, _ in fuse_mounts(folder):
+def clear(directory):
+    """End every mount and every server below a directory, by force where asking does not help."""
+    directory = directory.resolve()
+    for point, _ in fuse_mounts(directory):
         asking = subprocess.Popen(
             [*TIDEFS, "umount", point], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
         try:
             asking.wait(UMOUNT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            cut_off(folder)  # before it is killed: it may wait for the mount, deaf to signals
+            cut_off(directory)  # before it is killed: it may wait for the mount, deaf to signals
             asking.kill()
             asking.wait()
-    for point in cut_off(folder):
+    for point in cut_off(directory):
         subprocess.run(["umount", "-l", point], capture_output=True, check=False)
-    for pid in clients(folder):
+    for pid in clients(directory):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)  # it would wait for servers that are gone
-    for path in folder.glob("**/cluster.toml"):
+    for path in directory.glob("**/cluster.toml"):
         call("down", path.parent, "--force", check=False)
 
 
-def clients(folder):
-    """The processes of mounts below a folder, also of those that are unmounted by now."""
+def clients(directory):
+    """The processes of mounts below a directory, also of those that are unmounted by now."""
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
             words = path.read_bytes().decode(errors="replace").split("\0")
             if {"tidefs.deploy", "mount", "--foreground"} <= set(words) and any(
-                Path(word).is_relative_to(folder) for word in words
+                Path(word).is_relative_to(directory) for word in words
             ):
                 yield int(path.parent.name)
 
 
 def call(*arguments, check=True, release=None):
-    """Run ``tidefs``; with ``check`` it must succeed. ``release`` is a folder with another one."""
+    """Run ``tidefs``; with ``check`` it must succeed. ``release`` is a directory with another
+    one."""
     done = subprocess.run(
         [*TIDEFS, *map(str, arguments)],
         env=None if release is None else {**os.environ, "PYTHONPATH": str(release)},
@@ -135,13 +136,13 @@ def call(*arguments, check=True, release=None):
 
 
 class LiveCluster:
-    """A cluster of processes in a folder (it may not have been made yet).
+    """A cluster of processes in a directory (it may not have been made yet).
 
-    ``release`` is whose commands are used: a folder as for ``call``.
+    ``release`` is whose commands are used: a directory as for ``call``.
     """
 
-    def __init__(self, folder, release=None):
-        self.folder = folder
+    def __init__(self, directory, release=None):
+        self.directory = directory
         self.release = release
 
     def call(self, *arguments, **options):
@@ -150,7 +151,7 @@ class LiveCluster:
 
     def up(self, *options):
         """``tidefs up``."""
-        return self.call("up", self.folder, *options)
+        return self.call("up", self.directory, *options)
 
     def start(self, chunkservers=1, replicas=1, metaservers=1, *, background=False, **settings):
         """Create the cluster and start it. ``settings`` are those of the metaservers.
@@ -159,26 +160,26 @@ class LiveCluster:
         test examines them.
         """
         shape = cluster_file.Shape(metaservers, chunkservers, replicas, tcp=True)
-        cluster, _ = open_or_create(make_folder(self.folder), shape)
+        cluster, _ = open_or_create(make_directory(self.directory), shape)
         file = msgspec.structs.replace(
             cluster.file,
             metaserver=settings if background else {"move_rate": "0", **settings},
             chunkserver={} if background else {"scrub": "0"},
         )
-        cluster_file.write(cluster.folder, file)
+        cluster_file.write(cluster.directory, file)
         self.up()
         return self
 
     def down(self, *options):
         """``tidefs down``."""
-        return self.call("down", self.folder, *options)
+        return self.call("down", self.directory, *options)
 
     def mount(self, name="mnt", *options):
-        """``tidefs mount`` on a folder beside it, made when it is missing."""
-        point = self.folder.parent / name
+        """``tidefs mount`` on a directory beside it, made when it is missing."""
+        point = self.directory.parent / name
         with contextlib.suppress(FileExistsError):
             point.mkdir()
-        self.call("mount", self.folder, point, *options)
+        self.call("mount", self.directory, point, *options)
         return point
 
     def umount(self, point):
@@ -189,9 +190,9 @@ class LiveCluster:
         """What ``tidefs status --json`` prints. This release is asked without starting a process,
         which takes 0.4 s of processor time."""
         if self.release is not None:
-            return json.loads(self.call("status", self.folder, "--json", check=False).stdout)
+            return json.loads(self.call("status", self.directory, "--json", check=False).stdout)
         with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
-            report, _ = thread.submit(look, Target(str(self.folder))).result()
+            report, _ = thread.submit(look, Target(str(self.directory))).result()
         return json.loads(json.dumps(report.as_builtins()))
 
     def healthy(self):
@@ -260,7 +261,7 @@ def _no_mounts_of_killed_runs():
 
 
 def take_dead_mounts_away():
-    """Those in the folder for temporary files."""
+    """Those in the directory for temporary files."""
     for point, _ in fuse_mounts(Path(tempfile.gettempdir()).resolve()):
         # Asked from another process, in case that one who serves it hangs.
         asked = subprocess.run(
@@ -275,15 +276,15 @@ def take_dead_mounts_away():
 
 @pytest.fixture
 def stage(tmp_path, _clean_machine):
-    """A temporary folder below which clusters and mounts may be left: they are taken down."""
+    """A temporary directory below which clusters and mounts may be left: they are taken down."""
     stage = Stage(tmp_path)
-    yield stage.folder
+    yield stage.directory
     stage.close()
 
 
 @pytest.fixture
 def tidefs_command():
-    """Run the ``tidefs`` command: ``tidefs_command("up", folder, check=False).stderr``."""
+    """Run the ``tidefs`` command: ``tidefs_command("up", directory, check=False).stderr``."""
     return call
 
 

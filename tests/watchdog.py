@@ -5,7 +5,7 @@ A thread that asks a mount whose servers are gone can be interrupted by nobody, 
 the call fails with ENOTCONN, and so does the test. This is a process of its own because a thread
 would not run while another one waits in a page fault, or while pytest holds on to the interpreter.
 
-Standard input has one JSON object a line: ``folder``, below which the mounts are; ``test`` and
+Standard input has one JSON object a line: ``directory``, below which the mounts are; ``test`` and
 ``limit_s``, what begins now and how long it may take, or no ``test`` at all. Its end is ours. What
 is mounted there then was left by a test that failed, and is cut off as well: pytest could not end
 while a thread of its own waits for an answer that it would have given.
@@ -32,8 +32,8 @@ CLEAR_MAX_S = 150.0
 LAST_WORDS_S = 10.0
 
 
-def fuse_mounts(folder: Path) -> Iterator[tuple[Path, int]]:
-    """FUSE mounts below a folder, the innermost first, with the numbers of their connections.
+def fuse_mounts(directory: Path) -> Iterator[tuple[Path, int]]:
+    """FUSE mounts below a directory, the innermost first, with the numbers of their connections.
 
     They are read from the kernel's list (proc_pid_mountinfo(5)); no mount is touched.
     """
@@ -41,17 +41,18 @@ def fuse_mounts(folder: Path) -> Iterator[tuple[Path, int]]:
         fields, _, filesystem = line.partition(" - ")
         _, _, device, _, escaped, *_ = fields.split()
         point = Path(escaped.encode().decode("unicode_escape"))
-        if filesystem.startswith("fuse") and point.is_relative_to(folder):
+        if filesystem.startswith("fuse") and point.is_relative_to(directory):
             yield point, int(device.partition(":")[2])
 
 
-def cut_off(folder: Path) -> list[Path]:
-    """End the connections of all FUSE mounts below a folder: every call on them fails from now on.
+def cut_off(directory: Path) -> list[Path]:
+    """End the connections of all FUSE mounts below a directory: every call on them fails from now
+    on.
 
     The mounts stay. The answer is where they are.
     """
     points = []
-    for point, connection in fuse_mounts(folder):
+    for point, connection in fuse_mounts(directory):
         points.append(point)
         abort(str(point), connection)
     return points
@@ -63,9 +64,9 @@ class Watch:
     def __init__(self) -> None:
         self._process = subprocess.Popen([sys.executable, __file__], stdin=subprocess.PIPE)
 
-    def mounts_are_below(self, folder: Path) -> None:
+    def mounts_are_below(self, directory: Path) -> None:
         """These mounts are cut off when something takes too long."""
-        self._tell({"folder": str(folder.resolve())})
+        self._tell({"folder": str(directory.resolve())})
 
     def begins(self, test: str, limit_s: float) -> None:
         """It is to be over in time, with all that it sets up and clears."""
@@ -95,7 +96,7 @@ class Watchdog:
     def __init__(self, parent: int) -> None:
         self._parent = parent
         self._pidfd = linux.pidfd_open(parent)
-        self._folder: Path | None = None
+        self._directory: Path | None = None
         self._test = ""
         self._began_s = 0.0
         self._deadline_s = float("inf")
@@ -114,8 +115,8 @@ class Watchdog:
             if 0 in ready:
                 said = os.read(0, 65_536)
                 if not said:
-                    if self._folder is not None:
-                        cut_off(self._folder)
+                    if self._directory is not None:
+                        cut_off(self._directory)
                     return
                 *lines, unread = (unread + said).split(b"\n")
                 for line in lines:
@@ -134,7 +135,7 @@ class Watchdog:
 
     def _hear(self, said: dict[str, str | float]) -> None:
         if "folder" in said:
-            self._folder = Path(str(said["folder"]))
+            self._directory = Path(str(said["folder"]))
             return
         self._test, self._was_cut = str(said["test"]), False
         self._began_s = time.monotonic()
@@ -142,15 +143,15 @@ class Watchdog:
         self._deadline_s = self._began_s + limit_s + CUT_AFTER_S
 
     def _cut(self, why: str) -> None:
-        points = cut_off(self._folder) if self._folder is not None else []
+        points = cut_off(self._directory) if self._directory is not None else []
         self._say(why + "".join(f"; {point} is cut off" for point in points))
         self._was_cut = True
         self._deadline_s = time.monotonic() + CLEAR_MAX_S
 
     def _end_parent(self) -> None:
         """With a dump of what each thread does, by the faulthandler of pytest."""
-        if self._folder is not None:
-            cut_off(self._folder)
+        if self._directory is not None:
+            cut_off(self._directory)
         self._say("does not end: the tests are ended, and stop here")
         for number in (signal.SIGABRT, signal.SIGKILL):
             with suppress(ProcessLookupError):

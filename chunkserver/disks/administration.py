@@ -14,7 +14,7 @@ from ...fs.ports.directories import Directories
 from ...fs.process.identity import IDENTITY, LOCK, toml_value
 from ...fs.process.quantities import format_size
 from ..storage.chunk_format import CHUNKS, INCOMING
-from ..storage.format import check_vacant, format_folder
+from ..storage.format import check_vacant, format_directory
 from ..storage.journal_format import JOURNAL
 from ..storage.recovery import BOOT
 from .candidates import check_not_nested, check_path, disk_id
@@ -140,7 +140,7 @@ class DiskAdministration:
             claim = self._directories.claim(path)
             try:
                 more = [f"disk = {toml_value(new_id)}"]
-                await format_folder(disks.disk_at(path), setup.identity, setup.settings, more)
+                await format_directory(disks.disk_at(path), setup.identity, setup.settings, more)
             finally:
                 claim.release()
         disk = await disks.reopen(record)
@@ -269,6 +269,6 @@ class DiskAdministration:
             for name in (TABLE, TERM, FLOOR, BOOT, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)
-                    await disk.sync_folder("")
+                    await disk.sync_directory("")
         except TideError as error:
             log.warning("a removed disk is not cleared: %s", error)

@@ -18,7 +18,7 @@ from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
-from ..storage.format import open_folder
+from ..storage.format import open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
 from .candidates import disk_id
@@ -186,7 +186,7 @@ class DiskSet:
         setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
         claim = None if setup.directories is None else setup.directories.claim(setup.data)
         try:
-            await open_folder(self.ports.disk, setup.identity, setup.settings, setup.data)
+            await open_directory(self.ports.disk, setup.identity, setup.settings, setup.data)
             record.id = await disk_id(self.ports.disk, setup.identity, setup.data) or FIRST_ID
         except BaseException:
             if claim is not None:
@@ -235,7 +235,7 @@ class DiskSet:
             if record.failure and disk.exists(BOOT):
                 # The disk may have lost unsynced bytes, as in a crash of the machine.
                 disk.remove(BOOT)
-                await disk.sync_folder("")
+                await disk.sync_directory("")
         except BaseException:
             claim.release()
             raise

@@ -89,8 +89,8 @@ class MonitoredDisk:
     def names(self, path: str) -> list[str]:
         return self.call(self.call_failed, self._disk.names, path)
 
-    def make_folder(self, path: str) -> None:
-        self.call(self.call_failed, self._disk.make_folder, path)
+    def make_directory(self, path: str) -> None:
+        self.call(self.call_failed, self._disk.make_directory, path)
 
     def rename(self, path: str, new_path: str) -> None:
         self.call(self.write_failed, self._disk.rename, path, new_path)
@@ -102,8 +102,8 @@ class MonitoredDisk:
     async def remove_large(self, path: str) -> None:
         await self.wait(self.call_failed, self._disk.remove_large, path)
 
-    async def sync_folder(self, path: str) -> None:
-        await self.wait(self.call_failed, self._disk.sync_folder, path)
+    async def sync_directory(self, path: str) -> None:
+        await self.wait(self.call_failed, self._disk.sync_directory, path)
 
     def space(self) -> DiskSpace:
         return self.call(self.call_failed, self._disk.space)

@@ -137,7 +137,7 @@ class Stores:
 
     # --- reading and writing -------------------------------------------------------------------
 
-    def create(self, handle: ChunkHandle, version: ChunkVersion, room_bytes: int) -> None:
+    def create(self, handle: ChunkHandle, version: ChunkVersion, space_bytes: int) -> None:
         """Create an empty chunk on a disk with this much free space."""
         if self.creation_floor is None or version <= self.creation_floor:
             raise TideError(
@@ -145,14 +145,14 @@ class Stores:
                 f"chunk {handle:016x} may have been on a failed disk: a write needs a new grant",
             )
         store = self._place(handle).store
-        store.check_room(room_bytes)
+        store.check_space(space_bytes)
         store.create(handle, version)
 
-    def check_room(self, handle: int, length: int) -> None:
+    def check_space(self, handle: int, length: int) -> None:
         """NO_SPACE unless a chunk can grow by ``length``. BUSY: it is moving to a disk where it
         can."""
         try:
-            self.of(handle).store.check_room(length)
+            self.of(handle).store.check_space(length)
         except TideError as error:
             if error.code is Code.NO_SPACE:
                 self._move_if_possible(handle, length)
@@ -227,7 +227,7 @@ class Stores:
         self,
         handle: ChunkHandle,
         version: ChunkVersion,
-        room_bytes: int = 0,
+        space_bytes: int = 0,
         target: OpenDisk | None = None,
     ) -> StagedChunk:
         """``target``: the disk to which the chunk moves."""
@@ -237,7 +237,7 @@ class Stores:
         old = disk.store.entry(handle)  # a replica is replaced on its own disk
         if old is not None and disk.space().free_bytes <= old.stored_bytes:
             self._move_if_possible(handle, old.stored_bytes)
-        staged = disk.store.stage(handle, version, room_bytes)
+        staged = disk.store.stage(handle, version, space_bytes)
         self._staged[handle] = disk
         staged.on_end = partial(self._unstage, handle)
         return staged

@@ -30,13 +30,13 @@ async def assemble_chunk(
     not have the expected bytes; other errors as for a clone."""
     _check(request)
     check_version(store, request.handle, request.version)
-    room_bytes = sum(part.length for part in request.parts)
+    space_bytes = sum(part.length for part in request.parts)
     sources = [
         readers(store, peers, server, source.handle, source.version, source.replicas)
         for source in request.sources
     ]
     fill = partial(_fill, request, sources)
-    await make_chunk(store, request.handle, request.version, room_bytes, fill, committing)
+    await make_chunk(store, request.handle, request.version, space_bytes, fill, committing)
 
 
 def _check(request: AssembleChunk) -> None:

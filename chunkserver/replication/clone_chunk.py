@@ -52,9 +52,9 @@ async def clone_chunk(
     source = request.source_handle, request.source_version, request.sources
     for read in readers(store, peers, server, *source):
         try:
-            fill, room_bytes = partial(_fill, request, read), _room_bytes(store, request)
+            fill, space_bytes = partial(_fill, request, read), _space_bytes(store, request)
             return await make_chunk(
-                store, request.handle, request.version, room_bytes, fill, committing
+                store, request.handle, request.version, space_bytes, fill, committing
             )
         except TideError as error:
             if error.code in OF_THE_CLONE:
@@ -115,7 +115,7 @@ async def _fetch(
     return (await peers.exchange(place, ReadChunk(handle, version, offset, length)))[1]
 
 
-def _room_bytes(store: Stores, request: CloneChunk) -> int:
+def _space_bytes(store: Stores, request: CloneChunk) -> int:
     """An upper limit for the bytes that the clone stores."""
     source = store.entry(request.source_handle)
     return request.length if source is None else min(request.length, source.stored_bytes)
@@ -125,12 +125,12 @@ async def make_chunk(
     store: Stores,
     handle: int,
     version: int,
-    room_bytes: int,
+    space_bytes: int,
     fill: Callable[[StagedChunk], Awaitable[None]],
     committing: Committing,
 ) -> int:
     """Make a chunk on stable storage with the bytes that ``fill`` adds; its digest."""
-    staged = store.stage(ChunkHandle(handle), ChunkVersion(version), room_bytes)
+    staged = store.stage(ChunkHandle(handle), ChunkVersion(version), space_bytes)
     try:
         await fill(staged)
         digest = staged.digest()

@@ -162,7 +162,7 @@ class WriteChain:
                 f"chunk {handle:016x} has only version {here:x} here, the write is for {version:x}",
             )
         else:
-            self._stores.check_room(handle, length)
+            self._stores.check_space(handle, length)
         return self._write_order.take(handle, version, request.serial, request.fence)
 
     def _admit_first(self, request: WriteChunk, length: int) -> None:

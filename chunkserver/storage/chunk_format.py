@@ -17,7 +17,7 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import BLOCKS_PER_CHUNK
 
 DATA_START = BLOCK_BYTES
-FOLDERS = 256
+DIRECTORIES = 256
 
 CHUNKS = "chunks"
 INCOMING = "incoming"
@@ -34,14 +34,14 @@ _CLEAN = 1
 _SUSPECT = 2
 
 
-def chunk_folder(handle: int) -> str:
-    """The folder of a chunk file. The low byte of the handle spreads the files evenly."""
-    return f"{CHUNKS}/{handle % FOLDERS:02x}"
+def chunk_directory(handle: int) -> str:
+    """The directory of a chunk file. The low byte of the handle spreads the files evenly."""
+    return f"{CHUNKS}/{handle % DIRECTORIES:02x}"
 
 
 def chunk_path(handle: int) -> str:
     """The path of a chunk file."""
-    return f"{chunk_folder(handle)}/{handle:016x}"
+    return f"{chunk_directory(handle)}/{handle:016x}"
 
 
 def handle_of(name: str) -> ChunkHandle | None:

@@ -21,7 +21,7 @@ from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from ...fs.rpc.wakeups import Doorbell
 from .chunk import Chunk, DamagedError
-from .chunk_format import DATA_START, chunk_folder
+from .chunk_format import DATA_START, chunk_directory
 from .chunk_table import ChunkTable
 from .journal import Journal
 from .journal_format import Kind, sync_body, write_body
@@ -210,7 +210,7 @@ class Checkpointer:
             with self._table.files.using(chunk.handle) as file:
                 await file.sync()
                 if chunk.metadata_unsynced:
-                    await self._disk.sync_folder(chunk_folder(chunk.handle))
+                    await self._disk.sync_directory(chunk_directory(chunk.handle))
         except TideError as error:
             # The content of the file is unknown now, and a second sync would not report the error
             # again. The records of the chunk stay in the journal until the chunk is replaced.

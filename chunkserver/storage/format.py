@@ -1,4 +1,4 @@
-"""Opening the data folder: format an empty one, refuse one that belongs to something else."""
+"""Opening the data directory: format an empty one, refuse one that belongs to something else."""
 
 from collections.abc import Sequence
 
@@ -7,22 +7,24 @@ from ...fs.process.identity import is_ours, make_ours, not_vacant, strange_names
 from ...fs.rpc.handshake import Identity
 from .chunk_format import CHUNKS, INCOMING, handle_of
 from .journal_format import JOURNAL
-from .store import Settings, make_folders
+from .store import Settings, make_directories
 
 
-async def open_folder(disk: Disk, identity: Identity, settings: Settings, folder: str) -> None:
-    """Format an empty folder, or check that it belongs to this server. ``folder``: its name in
-    messages.
+async def open_directory(
+    disk: Disk, identity: Identity, settings: Settings, directory: str
+) -> None:
+    """Format an empty directory, or check that it belongs to this server. ``directory``: its name
+    in messages.
 
-    FOREIGN_FOLDER says what the folder is instead; CORRUPT: its identity cannot be read.
+    FOREIGN_FOLDER says what the directory is instead; CORRUPT: its identity cannot be read.
     """
-    if not await is_ours(disk, identity, folder):
-        check_vacant(disk, folder)
-        await format_folder(disk, identity, settings)
+    if not await is_ours(disk, identity, directory):
+        check_vacant(disk, directory)
+        await format_directory(disk, identity, settings)
 
 
-def check_vacant(disk: Disk, folder: str) -> None:
-    """FOREIGN_FOLDER if the folder has more than an interrupted formatting leaves."""
+def check_vacant(disk: Disk, directory: str) -> None:
+    """FOREIGN_FOLDER if the directory has more than an interrupted formatting leaves."""
     strange = strange_names(disk, (CHUNKS, INCOMING, JOURNAL))
     if disk.exists(CHUNKS):
         for below in disk.names(CHUNKS):
@@ -31,14 +33,14 @@ def check_vacant(disk: Disk, folder: str) -> None:
         if disk.exists(own):
             strange += [f"{own}/{one}" for one in disk.names(own) if handle_of(one) is None]
     if strange:
-        raise not_vacant(folder, strange)
+        raise not_vacant(directory, strange)
 
 
-async def format_folder(
+async def format_directory(
     disk: Disk, identity: Identity, settings: Settings, more: Sequence[str] = ()
 ) -> None:
-    """Make an empty store in a vacant folder. ``more``: further lines of its identity file."""
+    """Make an empty store in a vacant directory. ``more``: further lines of its identity file."""
     if disk.exists(JOURNAL):
         disk.remove(JOURNAL)  # left by an attempt that was interrupted
-    await make_folders(disk, settings)
+    await make_directories(disk, settings)
     await make_ours(disk, identity, more)

@@ -76,8 +76,8 @@ class Inventory:
                 changed = await recovery.rebuild_chunk(
                     self._disk, self._table, handle, [], self._crashed
                 )
-                for folder in sorted(changed):
-                    await self._disk.sync_folder(folder)
+                for directory in sorted(changed):
+                    await self._disk.sync_directory(directory)
                 self._rebuilt += 1
 
     async def _read_entry(self, handle: ChunkHandle) -> Entry | None:

@@ -65,7 +65,7 @@ class Journal:
         self._dead = 1
         self._segments: list[_OpenSegment] = []
         self._unsynced: list[_OpenSegment] = []
-        self._folder_unsynced = False
+        self._directory_unsynced = False
         self._sync_requested = trio.Event()
         self._sync_done = trio.lowlevel.ParkingLot()
         self._is_syncing = False
@@ -121,7 +121,7 @@ class Journal:
         last.file.truncate(last.end)
         preallocate(self._disk, last.file, last.end, self._segment_bytes)
         self._unsynced = list(self._segments)
-        self._folder_unsynced = True
+        self._directory_unsynced = True
         await self._sync()
 
     # --- appending -----------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class Journal:
         self._segments.append(segment)
         self.size_bytes += segment.end
         self._unsynced.append(segment)
-        self._folder_unsynced = True
+        self._directory_unsynced = True
         return segment
 
     # --- syncing -------------------------------------------------------------------------------
@@ -194,7 +194,7 @@ class Journal:
 
     def _sync_in_place(self) -> None:
         """Sync if that is one call and the disk is fast; otherwise the task does it."""
-        is_simple = len(self._unsynced) == 1 and not (self._is_syncing or self._folder_unsynced)
+        is_simple = len(self._unsynced) == 1 and not (self._is_syncing or self._directory_unsynced)
         try:
             if is_simple and self._unsynced[0].file.sync_nowait():
                 self._unsynced = []
@@ -236,14 +236,14 @@ class Journal:
 
     async def _sync(self) -> None:
         target, segments = self.last, self._unsynced
-        names, self._folder_unsynced = self._folder_unsynced, False
+        names, self._directory_unsynced = self._directory_unsynced, False
         self._unsynced, self._is_syncing = [], True
         try:
             for segment in segments:
                 if not segment.file.sync_nowait():
                     await segment.file.sync()
             if names:
-                await self._disk.sync_folder(JOURNAL)
+                await self._disk.sync_directory(JOURNAL)
         except TideError as error:
             self._failed(error)
             raise

@@ -23,7 +23,7 @@ from .chunk_format import (
     HEADER_MAX_BYTES,
     INCOMING,
     Header,
-    chunk_folder,
+    chunk_directory,
     chunk_path,
     handle_of,
     is_zero,
@@ -57,8 +57,8 @@ async def load(disk: Disk, table: ChunkTable, journal: Journal) -> Start:
     for record in history.records:
         if record.kind is not Kind.TRIM:
             records.setdefault(record.handle, []).append(record)
-    for folder in disk.names(CHUNKS):
-        handles = map(handle_of, disk.names(f"{CHUNKS}/{folder}"))
+    for directory in disk.names(CHUNKS):
+        handles = map(handle_of, disk.names(f"{CHUNKS}/{directory}"))
         table.unindexed.update(handle for handle in handles if handle is not None)
         await trio.lowlevel.checkpoint()
     _clear_staged(disk)
@@ -96,14 +96,14 @@ async def rebuild_journaled(
     """Rebuild every chunk that has records in the journal."""
     for handle, records in found.records.items():
         checkpointer.pinned[handle] = records[0].sequence
-    folders: set[str] = set()
+    directories: set[str] = set()
     for number, handle in enumerate(sorted(found.records), 1):
         records = found.records[handle]
-        folders |= await rebuild_chunk(disk, table, ChunkHandle(handle), records, found.crashed)
+        directories |= await rebuild_chunk(disk, table, ChunkHandle(handle), records, found.crashed)
         if number % REBUILT_AT_ONCE == 0:
             await checkpointer.flush(idle_ns=0)
-    for folder in sorted(folders):
-        await disk.sync_folder(folder)
+    for directory in sorted(directories):
+        await disk.sync_directory(directory)
     checkpointer.pinned.clear()
     await checkpointer.checkpoint_all()
     if found.records:
@@ -119,15 +119,15 @@ async def rebuild_chunk(
 ) -> set[str]:
     """Rebuild a chunk from its file and its ``records``; a checkpoint must follow.
 
-    Returns the folders that must be synced.
+    Returns the directories that must be synced.
     """
     outcome = rebuild(handle, await _read_header(disk, handle), records)
     if isinstance(outcome, Rebuilt):
         await _apply(table, handle, outcome, records, crashed)
         return set()
-    folders = await _remove_or_quarantine(disk, handle, outcome)
+    directories = await _remove_or_quarantine(disk, handle, outcome)
     table.unindexed.discard(handle)
-    return folders
+    return directories
 
 
 async def _read_header(disk: Disk, handle: ChunkHandle) -> Header | None:
@@ -200,16 +200,16 @@ async def _checksum_unverified(chunk: Chunk, file: File, rebuilt: Rebuilt) -> No
 async def _remove_or_quarantine(
     disk: Disk, handle: ChunkHandle, outcome: Deleted | Damaged
 ) -> set[str]:
-    """Remove the file of a deleted chunk; move a damaged one to the folder ``damaged``.
+    """Remove the file of a deleted chunk; move a damaged one to the directory ``damaged``.
 
-    Returns the folders that have changed. A file that never had a header and has no records was
+    Returns the directories that have changed. A file that never had a header and has no records was
     created just before a crash: no write to it was acknowledged.
     """
     path = chunk_path(handle)
     if not disk.exists(path):
         if isinstance(outcome, Damaged):
             log.error("chunk %016x is lost: its file %s is missing", handle, path)
-        return {chunk_folder(handle)}
+        return {chunk_directory(handle)}
     file = disk.open(path)
     try:
         beginning = await _read_beginning(file)
@@ -218,8 +218,8 @@ async def _remove_or_quarantine(
         file.close()
     if isinstance(outcome, Deleted) or begun:
         disk.remove(path)
-        return {chunk_folder(handle)}
-    disk.make_folder(DAMAGED)
+        return {chunk_directory(handle)}
+    disk.make_directory(DAMAGED)
     disk.rename(path, f"{DAMAGED}/{handle:016x}")
     log.error("chunk %016x: the header of its file is damaged; moved it to %s", handle, DAMAGED)
-    return {chunk_folder(handle), DAMAGED}
+    return {chunk_directory(handle), DAMAGED}

@@ -8,7 +8,15 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import Disk
 from .chunk import Chunk
-from .chunk_format import DATA_START, INCOMING, Header, chunk_folder, chunk_path, digest_of, is_zero
+from .chunk_format import (
+    DATA_START,
+    INCOMING,
+    Header,
+    chunk_directory,
+    chunk_path,
+    digest_of,
+    is_zero,
+)
 from .chunk_table import ChunkTable
 from .durability import Checkpointer
 
@@ -21,14 +29,14 @@ class StagedChunk:
         disk: Disk,
         table: ChunkTable,
         checkpointer: Checkpointer,
-        check_room: Callable[[int], object],
+        check_space: Callable[[int], object],
         handle: ChunkHandle,
         version: ChunkVersion,
     ) -> None:
         self._disk = disk
         self._table = table
         self._checkpointer = checkpointer
-        self._check_room = check_room
+        self._check_space = check_space
         self._handle = handle
         self._version = version
         self._path = f"{INCOMING}/{handle:016x}"
@@ -48,7 +56,7 @@ class StagedChunk:
     def add(self, data: memoryview) -> None:
         """Append bytes. All pieces but the last consist of whole blocks. NO_SPACE."""
         assert self._length % BLOCK_BYTES == 0, "only the last piece may end within a block"
-        self._check_room(len(data))
+        self._check_space(len(data))
         for start in range(0, len(data), BLOCK_BYTES):
             block = data[start : start + BLOCK_BYTES]
             if is_zero(block):
@@ -155,7 +163,7 @@ class StagedChunk:
         if self._handle in self._checkpointer.removing:  # the removal would remove the new file
             raise TideError(Code.BUSY, f"chunk {self._handle:016x} is being removed", delay_ms=100)
         self._disk.rename(self._path, chunk_path(self._handle))
-        await self._disk.sync_folder(chunk_folder(self._handle))
+        await self._disk.sync_directory(chunk_directory(self._handle))
         chunk = Chunk(self._handle, self._version, self._sums)
         chunk.length = chunk.file_length = self._length
         chunk.floor = floor

@@ -29,11 +29,11 @@ from .chunk import Chunk, DamagedError, WritePlan
 from .chunk_format import (
     CHUNKS,
     DATA_START,
-    FOLDERS,
+    DIRECTORIES,
     HEADER_MAX_BYTES,
     HEADER_OFFSET,
     INCOMING,
-    chunk_folder,
+    chunk_directory,
     chunk_path,
     spans,
     unpack_header,
@@ -94,14 +94,14 @@ class Settings(NamedTuple):
     files_max: int = OPEN_FILES_MAX
 
 
-async def make_folders(disk: Disk, settings: Settings) -> None:
+async def make_directories(disk: Disk, settings: Settings) -> None:
     """Make an empty store, on stable storage."""
-    for number in range(FOLDERS):
-        disk.make_folder(chunk_folder(number))
-    for folder in (INCOMING, JOURNAL):
-        disk.make_folder(folder)
-    await disk.sync_folder(CHUNKS)
-    await disk.sync_folder("")
+    for number in range(DIRECTORIES):
+        disk.make_directory(chunk_directory(number))
+    for directory in (INCOMING, JOURNAL):
+        disk.make_directory(directory)
+    await disk.sync_directory(CHUNKS)
+    await disk.sync_directory("")
     journal = Journal(disk, settings.server, settings.segment_bytes)
     await journal.create()
     journal.close()
@@ -131,7 +131,7 @@ class Store:
         self._run_blocking = run_blocking
         self._stopping = trio.Event()
         self._looked_ns = 0
-        self._room_bytes = 0
+        self._space_bytes = 0
         """The free space as it was ``_looked_ns``, without what was written since."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -204,17 +204,17 @@ class Store:
             free_bytes = min(free_bytes, max(capacity_bytes - used_bytes, 0))
         return DiskSpace(total_bytes, free_bytes)
 
-    def check_room(self, length: int) -> bool:
+    def check_space(self, length: int) -> bool:
         """NO_SPACE when ``length`` bytes do not fit; otherwise whether little space is left."""
         now_ns = self._clock.monotonic_ns()
-        self._room_bytes -= length
-        if self._room_bytes > 2 * LOW_SPACE_BYTES and now_ns - self._looked_ns < LOOK_EVERY_NS:
+        self._space_bytes -= length
+        if self._space_bytes > 2 * LOW_SPACE_BYTES and now_ns - self._looked_ns < LOOK_EVERY_NS:
             return False
         free_bytes = self.space().free_bytes
         if free_bytes < length:
             raise TideError(Code.NO_SPACE, f"writing {length} bytes, {free_bytes} are free")
-        self._looked_ns, self._room_bytes = now_ns, free_bytes - length
-        return self._room_bytes < LOW_SPACE_BYTES
+        self._looked_ns, self._space_bytes = now_ns, free_bytes - length
+        return self._space_bytes < LOW_SPACE_BYTES
 
     # --- writing -------------------------------------------------------------------------------
 
@@ -223,7 +223,7 @@ class Store:
         assert handle not in self.table.index, handle
         if handle in self.checkpointer.pinned:
             raise TideError(Code.BUSY, f"chunk {handle:016x} is being removed", delay_ms=100)
-        low = self.check_room(0)
+        low = self.check_space(0)
         file = self.table.files.get(handle, create=True)
         try:
             if low:
@@ -276,17 +276,17 @@ class Store:
         first."""
         file = self.table.files.get(chunk.handle)
         block, start = divmod(offset, BLOCK_BYTES)
-        room = BLOCK_BYTES - start
-        parts = [(block, start, data[:room])]
-        if len(data) > room:
-            parts.append((block + 1, 0, data[room:]))
+        space = BLOCK_BYTES - start
+        parts = [(block, start, data[:space])]
+        if len(data) > space:
+            parts.append((block + 1, 0, data[space:]))
         sums = []
         for part in parts:
             found = chunk.patched(file, *part)
             if found is None:
                 return False
             sums.append(found)
-        if self.check_room(len(data)):
+        if self.check_space(len(data)):
             file.allocate(DATA_START + offset, len(data))
         body = write_body(chunk.version, offset, sums, data)
         sequence = self.journal.append(Kind.WRITE, chunk.handle, body)
@@ -303,7 +303,7 @@ class Store:
         plan = chunk.plan_write(file, offset, data, self.journal.synced)
         if plan is None:
             return False
-        if self.check_room(len(data)):
+        if self.check_space(len(data)):
             file.allocate(DATA_START + offset, len(data))
         self._execute(chunk, plan)
         return True
@@ -529,8 +529,8 @@ class Store:
                 await self._run_blocking(
                     partial(self._remove, deleted[start : start + REMOVALS_PER_CALL])
                 )
-            for folder in sorted({chunk_folder(handle) for handle in deleted}):
-                await self._disk.sync_folder(folder)
+            for directory in sorted({chunk_directory(handle) for handle in deleted}):
+                await self._disk.sync_directory(directory)
         except TideError as error:
             log.error("files of deleted chunks cannot be removed: %s", error)
         for handle in deleted:
@@ -567,12 +567,14 @@ class Store:
 
     # --- copies --------------------------------------------------------------------------------
 
-    def stage(self, handle: ChunkHandle, version: ChunkVersion, room_bytes: int = 0) -> StagedChunk:
+    def stage(
+        self, handle: ChunkHandle, version: ChunkVersion, space_bytes: int = 0
+    ) -> StagedChunk:
         """A chunk that is being copied to this server. It exists when it is committed. NO_SPACE
-        unless ``room_bytes`` are free."""
-        self.check_room(room_bytes)
+        unless ``space_bytes`` are free."""
+        self.check_space(space_bytes)
         return StagedChunk(
-            self._disk, self.table, self.checkpointer, self.check_room, handle, version
+            self._disk, self.table, self.checkpointer, self.check_space, handle, version
         )
 
 

@@ -13,7 +13,7 @@ import msgspec
 from ...fs.attributes import Attributes, Kind
 from ...fs.ids import ROOT
 from ...fs.limits import ATTRIBUTES_CACHED_MAX, KERNEL_LEASE_MARGIN_MS
-from ...fs.messages.promises import Scope
+from ...fs.messages.leases import Scope
 from ...fs.ports.clock import Clock
 from ..modes import Ground, Trust
 
@@ -30,9 +30,9 @@ class Cached:
         "changing",
         "claim",
         "exclusive",
+        "lease",
         "limited",
         "parent",
-        "promise",
         "scope",
         "seen_ns",
         "target",
@@ -45,7 +45,7 @@ class Cached:
         self.attributes = attributes
         self.seen_ns = 0
         self.trusted_until_ns = 0
-        self.promise = 0
+        self.lease = 0
         """The number of the connection on which the inode was promised; 0: it is not."""
         self.exclusive = False
         self.claim = 0
@@ -82,7 +82,7 @@ class AttributesCache:
         """``lease_until_ns``: until when promises are valid without contact to the servers."""
         self._clock = clock
         self._trust = trust
-        self._by_promise = trust.ground is Ground.PROMISED
+        self._by_lease = trust.ground is Ground.LEASED
         self._by_age = trust.ground is Ground.UNTIL
         self._lease_until_ns = lease_until_ns
         self._capacity = capacity
@@ -91,11 +91,11 @@ class AttributesCache:
         """Counts the connections on which promises were made."""
         self._claims = 0
 
-    def see(self, attributes: Attributes, *, own: int = 0, promised: bool = False) -> Cached | None:
+    def see(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> Cached | None:
         """Attributes came from a server, after ``own`` changes by this client.
 
         None when they are outdated. Else they are valid from now on; in some modes only if they are
-        ``promised``.
+        ``leased``.
         """
         known = self._known.get(attributes.inode)
         if known is None:
@@ -110,8 +110,8 @@ class AttributesCache:
                 known.xattrs = {}
                 known.xattrs_complete = False
             known.attributes = attributes
-        if promised and known.promise != self.connection:
-            known.promise = self.connection
+        if leased and known.lease != self.connection:
+            known.lease = self.connection
             known.exclusive = False
         if not attributes.has_xattrs:
             # Nearly all inodes have none. So the kernel's requests for ACLs, one for each name of a
@@ -147,28 +147,28 @@ class AttributesCache:
             return None
         self._known.move_to_end(inode)
         now_ns = self._clock.monotonic_ns()
-        if self._by_promise:
-            is_promised = known.promise == self.connection and not known.changing
-            return known if is_promised and now_ns < self._lease_until_ns() else None
+        if self._by_lease:
+            is_leased = known.lease == self.connection and not known.changing
+            return known if is_leased and now_ns < self._lease_until_ns() else None
         return known if known.trusted_until_ns > now_ns else None
 
     def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
         """A function that tells how long the kernel may cache an entry. The kernel counts from when
         it gets the reply, which may take KERNEL_LEASE_MARGIN_MS."""
-        if not self._by_promise:
+        if not self._by_lease:
             return lambda known: known.trust_ms(now_ns)
         left_ms = (self._lease_until_ns() - now_ns) // NS_PER_MS - KERNEL_LEASE_MARGIN_MS
         if left_ms <= 0:
             return lambda known: 0
-        promise = self.connection
-        return lambda known: left_ms if known.promise == promise and not known.changing else 0
+        lease = self.connection
+        return lambda known: left_ms if known.lease == lease and not known.changing else 0
 
-    def is_promised(self, inode: int) -> bool:
+    def is_leased(self, inode: int) -> bool:
         """Whether no other client can have changed it since its attributes came."""
         known = self._known.get(inode)
         return (
             known is not None
-            and known.promise == self.connection
+            and known.lease == self.connection
             and self._clock.monotonic_ns() < self._lease_until_ns()
         )
 
@@ -181,10 +181,10 @@ class AttributesCache:
         """Whether the entries of all these inodes are valid now."""
         entries = map(self._known.get, inodes)
         now_ns = self._clock.monotonic_ns()
-        if self._by_promise:
+        if self._by_lease:
             connection = self.connection if now_ns < self._lease_until_ns() else None
             return all(
-                known is not None and known.promise == connection and not known.changing
+                known is not None and known.lease == connection and not known.changing
                 for known in entries
             )
         return all(known is not None and known.trusted_until_ns > now_ns for known in entries)
@@ -194,7 +194,7 @@ class AttributesCache:
         known = self._known.get(inode)
         if known is not None:
             known.trusted_until_ns = 0
-            known.promise = 0
+            known.lease = 0
 
     # --- promises
 
@@ -205,7 +205,7 @@ class AttributesCache:
     def held(self, inode: int) -> Cached | None:
         """The entry, if it is ``claimed``."""
         known = self._known.get(inode)
-        if known is None or not known.exclusive or known.promise != self.connection:
+        if known is None or not known.exclusive or known.lease != self.connection:
             return None
         return known if self._clock.monotonic_ns() < self._lease_until_ns() else None
 
@@ -218,7 +218,7 @@ class AttributesCache:
     def owned(self, inode: int) -> bool:
         """As ``claimed``, provided that the session has not expired."""
         known = self._known.get(inode)
-        return known is not None and known.exclusive and known.promise == self.connection
+        return known is not None and known.exclusive and known.lease == self.connection
 
     def claim(self, inode: int, scope: Scope | None = None, *, limited: bool = False) -> None:
         """It was promised to this client exclusively. ``limited``: see ``Node``."""
@@ -227,7 +227,7 @@ class AttributesCache:
             if not self.owned(inode):
                 self._claims += 1
                 known.claim = self._claims
-            known.exclusive = known.promise == self.connection
+            known.exclusive = known.lease == self.connection
             known.limited = limited
             known.scope = scope or ROOT_SCOPE
 
@@ -235,7 +235,7 @@ class AttributesCache:
         """Its promise ends."""
         known = self._known.get(inode)
         if known is not None:
-            known.promise = 0
+            known.lease = 0
             known.exclusive = False
 
     def downgrade(self, kept: Container[int]) -> None:
@@ -249,8 +249,8 @@ class AttributesCache:
         self.connection += 1
         for inode in kept:
             known = self._known.get(inode)
-            if known is not None and known.exclusive and known.promise == self.connection - 1:
-                known.promise = self.connection
+            if known is not None and known.exclusive and known.lease == self.connection - 1:
+                known.lease = self.connection
 
     def begin_change(self, inodes: Iterable[int]) -> Callable[[], None]:
         """A change by this client is sent: others may see it before the reply comes. Call the
@@ -269,7 +269,7 @@ class AttributesCache:
         """It was deleted. A directory keeps its attributes, without links: a process that reached
         it by a promised name may still ask for them."""
         known = self._known.pop(inode, None)
-        if known is not None and self._by_promise and known.attributes.kind is Kind.DIRECTORY:
+        if known is not None and self._by_lease and known.attributes.kind is Kind.DIRECTORY:
             self._known[inode] = Cached(msgspec.structs.replace(known.attributes, links=0))
 
     def forget(self, inode: int) -> None:

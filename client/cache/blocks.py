@@ -75,7 +75,7 @@ class BlockCache:
         """Store bytes. Call it before the range is added to ``valid``: making room may evict."""
         data = memoryview(data)
         if self.used_bytes + len(data) > self.capacity_bytes:
-            self._make_room(len(data))
+            self._make_space(len(data))
         index, start = divmod(offset, CACHE_BLOCK_BYTES)
         while data:
             part = data[: CACHE_BLOCK_BYTES - start]
@@ -184,7 +184,7 @@ class BlockCache:
             size *= 2
         return bytearray(size)
 
-    def _make_room(self, length: int) -> None:
+    def _make_space(self, length: int) -> None:
         while self.used_bytes + length > self.capacity_bytes and self._clean:
             (inode, index), block = self._clean.popitem(last=False)
             self._discard(block)

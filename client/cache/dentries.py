@@ -53,7 +53,7 @@ class DentryCache:
         directory = self._directories.get(inode)
         if directory is None:
             self._directories[inode] = _Directory(version, self._new_collection())
-            self._make_room(inode)
+            self._make_space(inode)
             return False
         foreign = version > directory.version + own
         if foreign:
@@ -95,7 +95,7 @@ class DentryCache:
             return
         self._count += name not in directory.names
         directory.names[name] = found
-        self._make_room(inode)
+        self._make_space(inode)
 
     def may_exist(self, inode: int, name: bytes) -> None:
         """A reply tells of the name, at whatever version: it does not count as absent any more."""
@@ -141,7 +141,7 @@ class DentryCache:
         directory.names = {}
         directory.complete = False
 
-    def _make_room(self, keep: int) -> None:
+    def _make_space(self, keep: int) -> None:
         """Evict old directories first. If one alone is too large, evict the older half of its names
         (one at a time would walk over all that were evicted before: a dict keeps their places)."""
         while self._count > self._capacity or len(self._directories) > self._capacity:

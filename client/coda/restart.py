@@ -25,7 +25,7 @@ from ...fs.ports.disk import Disk
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.idle import AllOrNone
 from ..wholefile.store import (
-    FOLDER,
+    DIRECTORY,
     Containers,
     cluster_of,
     is_only_here,
@@ -76,7 +76,8 @@ class Witness:
 
 
 async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
-    """Open the folder of a mount that works without servers, as the folder of this cluster."""
+    """Open the directory of a mount that works without servers, as the directory of this
+    cluster."""
     disk, left, count = ports.disk, "", 0
     if await cluster_of(disk) != cluster:
         left, count = await set_log_aside(disk)
@@ -118,10 +119,10 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
     """Go on with what an earlier mount has left."""
     journal = local.journal
     journal.contents = containers
-    journal.make_room = containers.make_room
+    journal.make_space = containers.make_space
 
     def reserve() -> None:
-        local.log.check_room(WRITTEN)
+        local.log.check_space(WRITTEN)
         journal.reserve()
 
     containers.reserve = reserve
@@ -171,7 +172,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         journal.is_settled = True
         await journal.sync()
         # The versions that were lost are given out again, to other bytes.
-        await ports.disk.sync_folder(FOLDER)
+        await ports.disk.sync_directory(DIRECTORY)
     for inode, _ in stored_files(journal.recent, {}):
         containers.may_be_unsynced(inode)
 

@@ -34,13 +34,13 @@ class Backend(NamedTuple):
     buffers: bool
     """Whether a write returns before its bytes are committed. Then others may see some of them
     before the rest."""
-    patience_ms: int | None = None
+    offline_timeout_ms: int | None = None
     """How long an operation waits for chunkservers, if there is something to do without; None: as
     ``timeout_ms`` says."""
 
     def retry(self) -> Retry:
         """For one operation that begins now."""
-        return Retry(self.clock, self.patience_ms or self.timeout_ms)
+        return Retry(self.clock, self.offline_timeout_ms or self.timeout_ms)
 
 
 async def fetch_layout(

@@ -215,7 +215,7 @@ class Committer:
         if reply.inline:
             file.store_content(content)
 
-    async def give_up(self, file: File, start: int = 0, patience_ms: int = CALL_TIMEOUT_MS) -> bool:
+    async def give_up(self, file: File, start: int = 0, timeout_ms: int = CALL_TIMEOUT_MS) -> bool:
         """Drop uncommitted changes from ``start`` on. Whether some of them may be on the
         chunkservers, and have replaced bytes that other clients have cached."""
         session = self._backend.meta.session
@@ -228,7 +228,7 @@ class Committer:
         self._pusher.redo_all(file)
         file.drop_changes(start)
         for handle in handles:
-            await give_back(self._backend, handle, patience_ms)
+            await give_back(self._backend, handle, timeout_ms)
         return replaced and not file.inline
 
     async def invalidate_others(self, file: File) -> None:

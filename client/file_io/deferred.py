@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from ...fs.attributes import Attributes, was_only_marked
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.messages.promises import Claim
+from ...fs.messages.leases import Claim
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File, Quiesced
@@ -80,7 +80,7 @@ class DeferredWrites:
         is_whole = was_deferred or file.valid.covers(0, file.server_size)
         if not (is_whole if is_new else file.inline is False):
             return False
-        if (not was_deferred and file.modified) or not self._writer.has_room(len(data)):
+        if (not was_deferred and file.modified) or not self._writer.has_space(len(data)):
             return False
         known = reintegrator.keeps(file, offset, offset + len(data))
         if known is None:
@@ -168,11 +168,11 @@ class DeferredWrites:
         session = self._backend.meta.session
         for _ in range(CLAIMS_MAX):
             reply = await self._backend.meta.call(Claim(file.inode), session=session)
-            if reply.promised:
+            if reply.leased:
                 break
         now = reply.attributes
         is_same = now.data_version == file.version or was_only_marked(before, now)
-        if not (reply.promised and is_same):
+        if not (reply.leased and is_same):
             detail = f"inode {file.inode} was changed by another client meanwhile"
             raise TideError(Code.STALE_VERSION, detail)
         file.held_in = session

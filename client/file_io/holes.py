@@ -77,8 +77,8 @@ class Holes:
         """Write zeros, without a change of the size."""
         while start < min(end, file.size):
             length = WRITE_BEHIND_BYTES - start % WRITE_BEHIND_BYTES
-            if not self._writer.has_room(length):
-                await self._writer.wait_room(length)
+            if not self._writer.has_space(length):
+                await self._writer.wait_space(length)
             stop = min(start + length, end, file.size)
             if start < stop:
                 file.write(start, _ZEROS[: stop - start], self._backend.clock.wall_ns())

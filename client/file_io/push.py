@@ -25,17 +25,17 @@ from .pending import Reservation, Written
 R = TypeVar("R", bound=Message)
 
 
-async def give_back(backend: Backend, handle: int, patience_ms: int = CALL_TIMEOUT_MS) -> None:
+async def give_back(backend: Backend, handle: int, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
     """A reserved chunk will not be used. It must be deleted: it may have bytes, or get some late,
     that nobody may ever read, and the next client that writes there would get the same chunk."""
-    await send_quietly(backend, ReportFailure(handle, 0, []), patience_ms)
+    await send_quietly(backend, ReportFailure(handle, 0, []), timeout_ms)
 
 
 async def send_quietly(
-    backend: Backend, request: Request[R], patience_ms: int = CALL_TIMEOUT_MS
+    backend: Backend, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS
 ) -> R | None:
     """Send a request after a failure, if a server answers soon; errors are ignored."""
-    with trio.move_on_after(patience_ms / 1000, shield=True), suppress(TideError):
+    with trio.move_on_after(timeout_ms / 1000, shield=True), suppress(TideError):
         return await backend.meta.call(request)
     return None
 
@@ -66,7 +66,9 @@ class Pusher:
                     await _raise_fence(self._backend.meta, file, error)
                     continue
                 judged = retry.judge(error)
-                is_final = judged.code not in PLACEMENT_ERRORS and not await self._gets_room(judged)
+                is_final = judged.code not in PLACEMENT_ERRORS and not await self._gets_space(
+                    judged
+                )
                 if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
                     self.lose(file, slot)
                 if is_final:
@@ -81,7 +83,7 @@ class Pusher:
                         file.changes.arrived(start, end)
                     return
 
-    async def _gets_room(self, error: TideError) -> bool:
+    async def _gets_space(self, error: TideError) -> bool:
         """Whether a write was refused only because the trash has not given its room back yet."""
         if error.code is not Code.NO_SPACE:
             return False

@@ -37,7 +37,7 @@ from .push import Pusher
 from .sync import Syncer
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
-ABANDON_PATIENCE_MS = 1_000
+ABANDON_TIMEOUT_MS = 1_000
 HANDLED_BY_FLUSH = frozenset({Code.LAYOUT_CHANGED, Code.SESSION_EXPIRED})
 """Not errors for an application: the bytes are still cached. A flush, which keeps pushes out, gets
 the present state of the file and writes them again."""
@@ -49,7 +49,7 @@ class Writer:
     def __init__(
         self, backend: Backend, files: FileTable, claim: Callable[[File], Awaitable[None]]
     ) -> None:
-        """``claim`` returns when a file may be written: see `client/vfs/promises.py`."""
+        """``claim`` returns when a file may be written: see `client/vfs/leases.py`."""
         self._backend = backend
         self._claim = claim
         self._files = files
@@ -59,24 +59,24 @@ class Writer:
         self._busy = 0  # pushes and commits in the background
         self._pushes: dict[File, set[trio.CancelScope]] = {}
         """Those in the background."""
-        self._room = trio.lowlevel.ParkingLot()
+        self._space = trio.lowlevel.ParkingLot()
         self._pinned_max_bytes = files.blocks.capacity_bytes * 3 // 4
 
     # --- room for changes
 
-    def has_room(self, length: int) -> bool:
+    def has_space(self, length: int) -> bool:
         """Whether so many more bytes may become dirty now."""
         return (
             self._files.account.bytes + length <= DIRTY_MAX_BYTES
             and self._files.blocks.pinned_bytes + length <= self._pinned_max_bytes
         )
 
-    async def wait_room(self, length: int) -> None:
+    async def wait_space(self, length: int) -> None:
         """Return when they may. Changes that cannot be written do not count: their errors were, or
         will be, reported."""
-        while not self.has_room(length):
+        while not self.has_space(length):
             if self._busy:
-                await self._room.park()
+                await self._space.park()
                 continue
             candidates = [file for file in self._files.modified() if file.failure is None]
             if not candidates:
@@ -132,7 +132,7 @@ class Writer:
                 await self._push_and_commit(file, start, end)
         finally:
             self._busy -= 1
-            self._room.unpark_all()
+            self._space.unpark_all()
 
     async def _push_and_commit(self, file: File, start: int, end: int) -> None:
         try:
@@ -232,7 +232,7 @@ class Writer:
     async def _flush(self, file: File, *, sync: bool) -> None:
         async with self._without_deferred(file):
             await self._flush_locked(file, sync=sync)
-        self._room.unpark_all()
+        self._space.unpark_all()
 
     async def _flush_locked(self, file: File, *, sync: bool) -> None:
         retry = self._backend.retry()
@@ -311,7 +311,7 @@ class Writer:
         async with self._without_deferred(file):
             await self._flush_locked(file, sync=False)
             yield
-        self._room.unpark_all()
+        self._space.unpark_all()
 
     async def set_attributes(self, file: File, request: SetAttributes) -> Node:
         """Change a file's size or times, in order with the writes to it."""
@@ -337,7 +337,7 @@ class Writer:
             elif file.modified and (request.mtime_ns is not None or request.mtime_now):
                 # A later Commit of earlier writes must not change it again.
                 file.mtime_ns = reply.attributes.mtime_ns
-        self._room.unpark_all()
+        self._space.unpark_all()
         return reply
 
     async def _before_resize(self, file: File, size: int) -> None:
@@ -366,21 +366,21 @@ class Writer:
         its pushes, and for the metaservers only briefly."""
         self.stop_pushes(file)
         async with file.lock, Quiesced(file):
-            await self.committer.give_up(file, patience_ms=ABANDON_PATIENCE_MS)
-        self._room.unpark_all()
+            await self.committer.give_up(file, timeout_ms=ABANDON_TIMEOUT_MS)
+        self._space.unpark_all()
 
     async def _drop(self, file: File, start: int) -> bool:
         """Whether other clients must drop cached bytes."""
         async with file.lock, Quiesced(file):
             replaced = await self.committer.give_up(file, start)
-        self._room.unpark_all()
+        self._space.unpark_all()
         return replaced
 
     async def give_up_last(self, file: File) -> None:
         """The same at the last close. Nothing is dropped if the file was opened again meanwhile."""
         async with file.lock, Quiesced(file):
             replaced = file.openings == 1 and await self.committer.give_up(file)
-        self._room.unpark_all()
+        self._space.unpark_all()
         if replaced:
             await self.committer.invalidate_others(file)
 
@@ -398,7 +398,7 @@ class Writer:
             async with file.lock, Quiesced(file):  # pushes and Commits in flight may have succeeded
                 is_missed = file.changes.pinned(loss.start, FOREVER)
                 replaced = await self.committer.give_up(file, loss.start)
-            self._room.unpark_all()
+            self._space.unpark_all()
         finally:
             file.lost = None
             if is_missed and not loss.reported:

@@ -106,11 +106,11 @@ def has_processed(thread: int) -> bool:
 
 def _run_ns(thread: int) -> int | None:
     """How long it has run; None when it neither runs nor is ready to."""
-    folder = Path(f"/proc/{thread}")
+    directory = Path(f"/proc/{thread}")
     try:
-        if (folder / "stat").read_text().rpartition(")")[2].split()[0] != "R":
+        if (directory / "stat").read_text().rpartition(")")[2].split()[0] != "R":
             return None
-        return int((folder / "schedstat").read_text().split()[0])
+        return int((directory / "schedstat").read_text().split()[0])
     except OSError:
         return None
 

@@ -90,7 +90,7 @@ def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
     device = attach(place.point, place.name, place.options)
     mode, numbering = place.options.mode, st_ino_of
     if place.options.snapshot:  # the kernel never has to forget anything
-        mode, numbering = mode._replace(promises=False), live_st_ino_of
+        mode, numbering = mode._replace(leases=False), live_st_ino_of
     driver = KernelDriver(
         file_system,
         device,

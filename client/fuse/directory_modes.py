@@ -66,8 +66,8 @@ def serve(
 ) -> ServedMode:
     """Put the parts of one mode together."""
     coherence = None
-    if mode.promises:
-        coherence = caches.promises = KernelCoherence(caches)
+    if mode.leases:
+        coherence = caches.leases = KernelCoherence(caches)
         coherence.is_busy = dispatcher.may_hold
         coherence.implied = dispatcher.implied
         keep_coherent(operations, coherence)

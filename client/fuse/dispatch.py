@@ -3,7 +3,7 @@ in, or by a task of its own.
 
 A signal (INTERRUPT) may end a request with EINTR. A request that waits for a lock ends at once. Any
 other ends only if the signal kills its caller, since applications do not expect EINTR from a file
-system, and only after INTERRUPT_PATIENCE_MS, so that what is sent to the servers is usually
+system, and only after INTERRUPT_TIMEOUT_MS, so that what is sent to the servers is usually
 completed. The kernel reports the first signal only, so a request that got one is checked from then
 on. Requests are read in order by one task: an INTERRUPT never comes before its request, and if the
 request does not wait any more, it came too late.
@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from ...fs.errors import TideError
-from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_PATIENCE_MS
+from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS
 from ..servers.future import Future
 from .callers import is_dying
 from .device import Device
@@ -246,7 +246,7 @@ class Dispatcher:
             self.nursery.start_soon(self._end_with_caller, unique, waiting.began_s)
 
     async def _end_with_caller(self, unique: int, began_s: float) -> None:
-        await trio.sleep_until(began_s + INTERRUPT_PATIENCE_MS / MS_PER_S)
+        await trio.sleep_until(began_s + INTERRUPT_TIMEOUT_MS / MS_PER_S)
         while (waiting := self.waiting.get(unique)) is not None:  # it may have a task by now
             if is_dying(waiting.header[PID]):
                 self._cancel(waiting, errno.EINTR)

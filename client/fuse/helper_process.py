@@ -53,11 +53,11 @@ def _do(call: str, point: str) -> None:
     if call == "look":
         os.stat(point)
     elif call == "sync":
-        folder = os.open(point, os.O_RDONLY | os.O_DIRECTORY)
+        directory = os.open(point, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            _check(libc.syncfs(folder), point)
+            _check(libc.syncfs(directory), point)
         finally:
-            os.close(folder)
+            os.close(directory)
     else:
         flags = MNT_DETACH if call == "detach" else 0
         _check(libc.umount2(os.fsencode(point), flags), point)

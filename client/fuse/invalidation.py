@@ -36,9 +36,9 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
-    KERNEL_BYTES_PATIENCE_MS,
-    KERNEL_DOOR_PATIENCE_MS,
-    KERNEL_DOOR_PATIENCES_MAX,
+    KERNEL_BYTES_TIMEOUT_MS,
+    KERNEL_DOOR_TIMEOUT_MS,
+    KERNEL_DOOR_TIMEOUTS_MAX,
     KERNEL_LATE_REPLY_MS,
     KERNEL_LEASE_MARGIN_MS,
     KERNEL_NAMES_ASKED_MIN,
@@ -91,12 +91,12 @@ class _Door:
         before = -1
         while self.sent != before and not doubted.is_set():
             before = self.sent
-            with trio.move_on_after(KERNEL_DOOR_PATIENCE_MS / MS_PER_S):
+            with trio.move_on_after(KERNEL_DOOR_TIMEOUT_MS / MS_PER_S):
                 await doubted.wait()
 
 
 class KernelCoherence:
-    """Implements ``PromisedCaches`` on /dev/fuse."""
+    """Implements ``LeasedCaches`` on /dev/fuse."""
 
     def __init__(self, kernel: KernelNotices) -> None:
         self._kernel = kernel
@@ -271,7 +271,7 @@ class KernelCoherence:
         """Pages matter only to accesses that do not ask for attributes first: mappings, and
         splice(2). A thread that reads pages may wait for a new promise, which waits for the end of
         this: so the wait is limited."""
-        with trio.move_on_after(KERNEL_BYTES_PATIENCE_MS / MS_PER_S):
+        with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / MS_PER_S):
             for inode in emptied:
                 await self.bytes_forgotten(inode)
         with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
@@ -368,7 +368,7 @@ class KernelCoherence:
         if makes_no_lookup(thread):
             return False
         may_restart = not self._was_restarted(thread) and restarts_after_estale(thread)
-        for _ in range(KERNEL_DOOR_PATIENCES_MAX):
+        for _ in range(KERNEL_DOOR_TIMEOUTS_MAX):
             await door.wait(doubted)
             if doubted.is_set() or self.is_busy(directory):
                 return True

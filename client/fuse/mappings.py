@@ -237,8 +237,8 @@ class Mappings:
 
     def _note_pages(self, inode: int) -> None:
         """The file system takes the bytes for direct I/O."""
-        if self._caches.promises is not None:
-            self._caches.promises.keeps_bytes(inode, MIXED)
+        if self._caches.leases is not None:
+            self._caches.leases.keeps_bytes(inode, MIXED)
 
     def _writing(self, call: Call) -> Call:
         def called(header: Header, arguments: Arguments) -> MaybeAwaitable[int]:

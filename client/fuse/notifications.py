@@ -16,7 +16,7 @@ import trio
 
 from ...fs.ids import ROOT
 from ..modes import MODES
-from ..vfs.interface import PromisedCaches
+from ..vfs.interface import LeasedCaches
 from .nodeids import OTHER_MODES, Nodes, in_mode
 from .protocol import notices
 
@@ -38,7 +38,7 @@ def linux_version(release: str) -> tuple[int, ...]:
 class KernelNotices:
     """Implements ``KernelCaches`` on /dev/fuse."""
 
-    promises: PromisedCaches | None = None
+    leases: LeasedCaches | None = None
     reads_files = False
     can_doubt = False
     """Whether this kernel can look up a name again without forgetting its inode (Linux 6.2)."""

@@ -196,17 +196,17 @@ class Operations:
         return self._vfs.setattr(header[NODEID], changes_of(arguments), handle)
 
     def _getxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer | int]:
-        room_bytes, name = arguments
-        return then(self._vfs.getxattr(header[NODEID], name), lambda v: _sized(v, room_bytes))
+        space_bytes, name = arguments
+        return then(self._vfs.getxattr(header[NODEID], name), lambda v: _sized(v, space_bytes))
 
     def _listxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer | int]:
-        (room_bytes,) = arguments
+        (space_bytes,) = arguments
         is_root = header[UID] == 0
 
         def sized(names: list[bytes]) -> Buffer | int:
             if not is_root:  # xattr(7): hidden from others, which the kernel leaves to us
                 names = [name for name in names if not name.startswith(b"trusted.")]
-            return _sized(b"".join(name + b"\0" for name in names), room_bytes)
+            return _sized(b"".join(name + b"\0" for name in names), space_bytes)
 
         return then(self._vfs.listxattr(header[NODEID]), sized)
 
@@ -363,9 +363,9 @@ class Operations:
         """Each part is read from the vfs anew, and entries that do not fit are dropped: kept until
         the next request they might be stale, and the kernel would cache them."""
         handle, cookie, wanted_bytes = arguments[:3]
-        room_bytes = min(wanted_bytes, MESSAGE_MAX_BYTES)
+        space_bytes = min(wanted_bytes, MESSAGE_MAX_BYTES)
         is_plus = header[OPCODE] == Opcode.READDIRPLUS
-        listing = Listing(room_bytes, plus=is_plus, mode=self._mode, numbering=self._numbering)
+        listing = Listing(space_bytes, plus=is_plus, mode=self._mode, numbering=self._numbering)
         if cookie < PARENT_COOKIE:
             return self._readdir_from_start(listing, header[NODEID], handle, cookie)
 
@@ -429,12 +429,12 @@ def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:
     return LockRange(kind == o.F_WRLCK, start, end, pid)
 
 
-def _sized(value: Buffer, room_bytes: int) -> Buffer | int:
+def _sized(value: Buffer, space_bytes: int) -> Buffer | int:
     """An extended attribute for a buffer of that size; 0 asks for the size that is needed."""
-    if not room_bytes:
+    if not space_bytes:
         return len(value)
-    if len(value) > room_bytes:
-        raise TideError(Code.NO_BUFFER_ROOM, f"{len(value)} bytes into {room_bytes}")
+    if len(value) > space_bytes:
+        raise TideError(Code.NO_BUFFER_ROOM, f"{len(value)} bytes into {space_bytes}")
     return value
 
 

@@ -24,7 +24,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ..servers.future import settled
-from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, Opened, PromisedCaches
+from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, Opened
 from .callers import process_of
 from .st_ino import inode_of, st_ino_of
 from .translation import (
@@ -404,7 +404,7 @@ class Invalidation:
     """Sends notices, as `notifications.py` does for the kernel driver: those about names and pages
     from a thread, and those about attributes at once."""
 
-    promises: PromisedCaches | None = None
+    leases: LeasedCaches | None = None
     reads_files = False
 
     def __init__(self) -> None:

@@ -41,7 +41,7 @@ KEPT_S = 1.0
 """A lock that was released here is reported within this time, since people ask the servers who
 holds what."""
 
-WITHDRAW_PATIENCE_S = 2.0
+WITHDRAW_TIMEOUT_S = 2.0
 """An interrupted caller waits so long until the servers know; then that goes on in the
 background."""
 
@@ -245,7 +245,7 @@ class LockManager:
             raise
         except trio.Cancelled:
             attempt.give_up()
-            with trio.move_on_after(WITHDRAW_PATIENCE_S, shield=True):
+            with trio.move_on_after(WITHDRAW_TIMEOUT_S, shield=True):
                 await attempt.done.wait()
             raise
         if isinstance(attempt.outcome, LockAnswer):

@@ -8,7 +8,7 @@ on more than is reserved. See `fs/messages/quotas.py`.
 from collections.abc import Mapping
 
 from ...fs.attributes import Attributes
-from ...fs.messages.promises import Scope
+from ...fs.messages.leases import Scope
 from ...fs.messages.quotas import Owner, ReserveBudgets, Used, charged_owners
 from ...fs.ports.clock import Clock
 from ...fs.replicated_limits import BUDGETS_MAX

@@ -1,6 +1,6 @@
 """Predicts replies to changes of inodes that this client holds exclusively. Pure.
 
-Such a change can be made here and sent later (`fs/messages/promises.py` says what an exclusive
+Such a change can be made here and sent later (`fs/messages/leases.py` says what an exclusive
 promise is). Where no reply is predicted the metaservers are asked, so rare cases are left out. A
 prediction must equal the reply of `metaserver/state/operations` field by field, since the client
 continues from it; a test compares the two.
@@ -15,6 +15,7 @@ from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.limits import INLINE_MAX_BYTES, LINKS_MAX
 from ...fs.messages.base import Message
+from ...fs.messages.leases import Scope
 from ...fs.messages.meta import (
     Change,
     Commit,
@@ -33,7 +34,6 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.promises import Scope
 from ..cache.attributes import ROOT_SCOPE, AttributesCache
 from ..cache.dentries import ABSENT, Absence, DentryCache
 
@@ -142,7 +142,7 @@ def _new_inode(
     after = _with_entries(directory, 1, now_ns)
     if is_directory:
         after = replace(after, links=after.links + 1)
-    return Prediction(Entry(made, after, promised=True), None)
+    return Prediction(Entry(made, after, leased=True), None)
 
 
 def _create(view: ExclusiveView, request: Create, now_ns: int, number: int) -> Prediction | None:
@@ -174,7 +174,7 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
     if inode.kind is Kind.DIRECTORY or not view.in_one_volume(inode.inode, directory.inode):
         return None
     after = _changed(inode, now_ns, links=1)
-    return Prediction(Entry(after, _with_entries(directory, 1, now_ns), promised=True), inode)
+    return Prediction(Entry(after, _with_entries(directory, 1, now_ns), leased=True), inode)
 
 
 def _entry(view: ExclusiveView, parent: int, name: bytes) -> tuple[Attributes, Attributes] | None:

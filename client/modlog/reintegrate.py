@@ -51,11 +51,12 @@ from ...fs.limits import (
     LOG_MAX_BYTES,
     LOG_MAX_CHANGES,
     MODLOG_KEPT_MS,
-    ROOM_KNOWN_MS,
-    ROOM_TO_KEEP_BYTES,
+    SPACE_KNOWN_MS,
+    SPACE_TO_KEEP_BYTES,
     WRITE_BACK_MS,
 )
 from ...fs.messages.base import Message, Request
+from ...fs.messages.leases import Claim
 from ...fs.messages.meta import (
     Change,
     Commit,
@@ -70,7 +71,6 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
-from ...fs.messages.promises import Claim
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..servers.future import Future
@@ -90,9 +90,9 @@ R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure)
-_ROOM = GetSpace()
-_ROOM_OF_CLUSTER = GetSpace(without_quotas=True)
-_ABOUT_ROOM = (_ROOM, _ROOM_OF_CLUSTER, GetSpace(was_refused=True))
+_SPACE = GetSpace()
+_SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
+_ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is sent again: in another session, or with other chunks."""
@@ -248,7 +248,7 @@ class Reintegrator:
     def keeps(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if bytes of it may be buffered though they need chunks: it is
         held exclusively, the cluster has room, and it is certain how much the bytes will take."""
-        if not self._accepts() or self._free_bytes < ROOM_TO_KEEP_BYTES:
+        if not self._accepts() or self._free_bytes < SPACE_TO_KEEP_BYTES:
             return None
         known = self._view.attributes(file.inode)
         if known is None:
@@ -354,7 +354,7 @@ class Reintegrator:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_ROOM:
+        if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE:
             return False
         if isinstance(request, GetLayout | Claim) and request.inode in self._staging.inodes:
             return False
@@ -418,7 +418,7 @@ class Reintegrator:
         """The servers have named the scope of a claim."""
         if not self.is_scoped:
             self.is_scoped = True
-            self._is_free_space_wrong = self._free_bytes < ROOM_TO_KEEP_BYTES
+            self._is_free_space_wrong = self._free_bytes < SPACE_TO_KEEP_BYTES
 
     def hurry(self) -> None:
         """Send the log now."""
@@ -578,16 +578,16 @@ class Reintegrator:
             return self._is_exclusive or self._log.is_new(inode)
 
         found = await self._staging.run(self.stage, batch, is_exclusive, again=again)
-        needs_room = any(record.request is None for record in batch)
-        if needs_room and self._clock.monotonic_ns() >= self._free_until_ns:
+        needs_space = any(record.request is None for record in batch)
+        if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
             await self._ask_free_space()
         return found
 
     async def _ask_free_space(self) -> None:
         self._is_free_space_wrong = False
-        request = _ROOM_OF_CLUSTER if self.is_scoped else _ROOM
+        request = _SPACE_OF_CLUSTER if self.is_scoped else _SPACE
         self._free_bytes = (await self._meta.call(request)).free_bytes
-        self._free_until_ns = self._clock.monotonic_ns() + ROOM_KNOWN_MS * NS_PER_MS
+        self._free_until_ns = self._clock.monotonic_ns() + SPACE_KNOWN_MS * NS_PER_MS
 
     def not_alone(self) -> None:
         """Other clients may have changed the inodes in the log: the session has ended, and its

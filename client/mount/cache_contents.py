@@ -17,7 +17,7 @@ from ..coda.disconnected.logged import request_of
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..coda.disconnected.salvage import ASIDE, Backlog, JournalImage
 from ..wholefile.cache_dir import ALONE
-from ..wholefile.store import FOLDER
+from ..wholefile.store import DIRECTORY
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
 _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")
@@ -53,8 +53,8 @@ class CacheContents:
     """One reading of a cache. ``files`` has the newest version of each file first. ``missing``:
     the inodes whose logged content is not in the cache. ``problems``: what could not be read."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self.problems: list[str] = []
         containers = self._containers()
         self.journal = self._journal()
@@ -98,16 +98,16 @@ class CacheContents:
 
     def _containers(self) -> dict[int, list[_Container]]:
         containers: dict[int, list[_Container]] = defaultdict(list)
-        for name in self._names(FOLDER):
+        for name in self._names(DIRECTORY):
             if found := _CONTAINER.fullmatch(name):
                 inode, version, number = (int(part, 16) for part in found.groups()[1:])
-                path = f"{FOLDER}/{name}"
+                path = f"{DIRECTORY}/{name}"
                 containers[inode].append(_Container(bool(found[1]), version, number, path))
         return containers
 
     def _names(self, name: str) -> list[str]:
         try:
-            return sorted(os.listdir(self.folder / name))
+            return sorted(os.listdir(self.directory / name))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -116,9 +116,11 @@ class CacheContents:
 
     def _journal(self) -> JournalImage:
         try:
-            image = JournalImage((self.folder / JOURNAL).read_bytes())
+            image = JournalImage((self.directory / JOURNAL).read_bytes())
         except OSError as error:
-            is_expected = self.folder.name.endswith(ALONE) and (self.folder / FOLDER).exists()
+            is_expected = (
+                self.directory.name.endswith(ALONE) and (self.directory / DIRECTORY).exists()
+            )
             if is_expected or not isinstance(error, FileNotFoundError):
                 self.problems.append(f"the journal cannot be read: {error.strerror}")
             return JournalImage(b"")

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 from ...fs.process.identity import LOCK
 from ..coda.disconnected.salvage import ASIDE, Backlog
 from ..fuse.mountinfo import mount_at
-from ..wholefile.cache_dir import ALONE, all_folders, default_folder
+from ..wholefile.cache_dir import ALONE, all_directories, default_directory
 from ..wholefile.store import IDENTITY
 from .cache_contents import CacheContents, Origin
 from .remembered import remembered_in
@@ -21,7 +21,7 @@ class Cache(NamedTuple):
     """One cache directory. ``files``: how many files have unsent content. ``kept``: how many are
     in ``aside/``. ``problems``: what could not be read."""
 
-    folder: Path
+    directory: Path
     point: str
     cluster: str
     is_mounted: bool
@@ -53,19 +53,19 @@ class Cache(NamedTuple):
     @property
     def notice(self) -> str:
         """What it holds, and the remedies."""
-        point, folder = shlex.quote(self.point), shlex.quote(str(self.folder))
+        point, directory = shlex.quote(self.point), shlex.quote(str(self.directory))
         remedies = []
         if self.is_mounted and self.backlog.changes:
             remedies.append(f"run `tidefs reconnect {point}`")
         elif self.is_mounted and self.backlog.conflicts:
             remedies.append(f"see `tidefs conflicts list {point}`")
         elif not self.is_mounted and (any(self.backlog) or self.files):
-            options = f"--mode {'coda' if self.folder.name.endswith(ALONE) else 'afs'}"
-            if str(self.folder.parent) != os.path.realpath(default_folder()):
-                options += f" -o cache_dir={shlex.quote(str(self.folder.parent))}"
+            options = f"--mode {'coda' if self.directory.name.endswith(ALONE) else 'afs'}"
+            if str(self.directory.parent) != os.path.realpath(default_directory()):
+                options += f" -o cache_dir={shlex.quote(str(self.directory.parent))}"
             remedies.append(f"mount the same file system there with {options}")
         if self.has_unsent or self.kept or self.problems:
-            remedies.append(f"export the files with `tidefs salvage {folder} DESTINATION`")
+            remedies.append(f"export the files with `tidefs salvage {directory} DESTINATION`")
         whose = "the mount" if self.is_mounted else "an earlier mount"
         return f"{whose} on {self.point} has {', '.join(self.words)}: {', or '.join(remedies)}"
 
@@ -84,25 +84,30 @@ def _count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' * (number != 1)}"
 
 
-def survey(folders: Iterable[Path] | None = None, *, reads_mounted: bool = False) -> list[Cache]:
-    """The caches in ``folders``; None: all of this user. The counts of a mounted cache are zero
+def survey(
+    directories: Iterable[Path] | None = None, *, reads_mounted: bool = False
+) -> list[Cache]:
+    """The caches in ``directories``; None: all of this user. The counts of a mounted cache are zero
     without ``reads_mounted``: to ask its mount is faster than to read its journal."""
     locked = _locked_inodes()
-    caches = [_identify(one, locked) for one in (all_folders() if folders is None else folders)]
+    caches = [
+        _identify(one, locked)
+        for one in (all_directories() if directories is None else directories)
+    ]
     return [
-        one if (one.is_mounted and not reads_mounted) or _ended_clean(one.folder) else _read(one)
+        one if (one.is_mounted and not reads_mounted) or _ended_clean(one.directory) else _read(one)
         for one in caches
     ]
 
 
-def _identify(folder: Path, locked: set[int]) -> Cache:
-    point = remembered_in(folder).point or unquote(folder.name.removesuffix(ALONE))
+def _identify(directory: Path, locked: set[int]) -> Cache:
+    point = remembered_in(directory).point or unquote(directory.name.removesuffix(ALONE))
     cluster, is_locked = "", False
     with suppress(OSError):
-        cluster = (folder / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
+        cluster = (directory / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
     with suppress(OSError):
-        is_locked = (folder / LOCK).stat().st_ino in locked
-    return Cache(folder, point, cluster, is_locked and mount_at(point) is not None)
+        is_locked = (directory / LOCK).stat().st_ino in locked
+    return Cache(directory, point, cluster, is_locked and mount_at(point) is not None)
 
 
 def _locked_inodes() -> set[int]:
@@ -114,17 +119,17 @@ def _locked_inodes() -> set[int]:
     return {int(word.rpartition(":")[2]) for word in words if word.count(":") == 2}
 
 
-def _ended_clean(folder: Path) -> bool:
+def _ended_clean(directory: Path) -> bool:
     """Whether the last mount left nothing, so that the journal need not be read."""
-    before = remembered_in(folder)
+    before = remembered_in(directory)
     if (before.kept_changes, before.conflicts) != (0, 0):
         return False
     patterns = (f"{ASIDE}/*", "c/kept.*", "c/open.*")
-    return not any(next(folder.glob(pattern), None) for pattern in patterns)
+    return not any(next(directory.glob(pattern), None) for pattern in patterns)
 
 
 def _read(cache: Cache) -> Cache:
-    contents = CacheContents(cache.folder)
+    contents = CacheContents(cache.directory)
     kept = sum(one.origin is Origin.ASIDE for one in contents.files)
     files = len({one.inode for one in contents.files if one.origin is not Origin.ASIDE})
     problems = tuple(contents.problems)

@@ -64,12 +64,12 @@ PLANNED_AT_ONCE = 200
 class Control:
     """The answers of one mount."""
 
-    def __init__(self, clients: Clients, root: int = ROOT, folder: str = "") -> None:
-        """``root``: the inode at the mount point. ``folder``: of the cache."""
+    def __init__(self, clients: Clients, root: int = ROOT, directory: str = "") -> None:
+        """``root``: the inode at the mount point. ``directory``: of the cache."""
         self._clients = clients
         self._root = root
         self._walks: _Walks | None = None
-        conflicts = ConflictControl(lambda: self._parts, root, folder)
+        conflicts = ConflictControl(lambda: self._parts, root, directory)
         self._answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             GetConnection: lambda request: self._status(),
             OrderConnection: self._order,

@@ -37,11 +37,11 @@ that time, the part has the recorded paths."""
 class ConflictControl:
     """The handlers of one mount, in ``answers``."""
 
-    def __init__(self, parts: Callable[[], Disconnection], root: int, folder: str) -> None:
-        """``root``: the inode at the mount point. ``folder``: the cache directory."""
+    def __init__(self, parts: Callable[[], Disconnection], root: int, directory: str) -> None:
+        """``root``: the inode at the mount point. ``directory``: the cache directory."""
         self._parts = parts
         self._root = root
-        self._folder = folder
+        self._directory = directory
         self.answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             ListConflicts: self._list,
             SettleConflict: self._settle,
@@ -68,7 +68,7 @@ class ConflictControl:
         conflict, inspector = self._conflict(request.number), self._inspector()
         versions = await inspector.versions(conflict)
         entry = self._entry(request.number, conflict, versions)
-        return await inspector.state(conflict, versions, entry, self._folder)
+        return await inspector.state(conflict, versions, entry, self._directory)
 
     def _settle(self, request: SettleConflict) -> Done:
         local, ancestors = self._parts().local, self._parts().containers.ancestors
@@ -118,6 +118,6 @@ class ConflictControl:
             ours = ours if versions.copy is None else shown(versions.copy.path) or ours
         return ConflictEntry(
             *(number, conflict.kind, path, ours, conflict.detail, conflict.time_ns),
-            f"{self._folder}/{conflict.kept}" if conflict.kept else "",
-            f"{self._folder}/{conflict.base}" if conflict.base else "",
+            f"{self._directory}/{conflict.kept}" if conflict.kept else "",
+            f"{self._directory}/{conflict.base}" if conflict.base else "",
         )

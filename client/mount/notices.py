@@ -15,7 +15,7 @@ from ..coda.disconnected.conflicts import Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.local import Local
 from ..coda.disconnected.salvage import is_refusal
-from ..wholefile.cache_dir import all_folders
+from ..wholefile.cache_dir import all_directories
 from .caches import Cache, survey
 
 log = logging.getLogger(__name__)
@@ -124,7 +124,7 @@ async def log_other_caches(own: str) -> None:
     """Log what waits in the unmounted caches of this user, except for the directory ``own``."""
 
     def others() -> Sequence[Cache]:
-        return survey(one for one in all_folders() if str(one) != own)
+        return survey(one for one in all_directories() if str(one) != own)
 
     with trio.move_on_after(SURVEY_TIMEOUT_S):
         for cache in await trio.to_thread.run_sync(others, abandon_on_cancel=True):

@@ -37,7 +37,7 @@ from ..fuse.choice import MountedDriver, Place, candidates, open_driver
 from ..modes import Mode
 from ..options import DriverName, MountOptions
 from ..servers.counters import Counters
-from ..wholefile.cache_dir import cache_folder, folder_of
+from ..wholefile.cache_dir import cache_directory, directory_of
 from . import sd_notify
 from .clients import Clients
 from .control import Control
@@ -68,7 +68,7 @@ class MountRequest(NamedTuple):
     root: int = ROOT
     """The inode at the mount point; for a snapshot, the highest directory that may be used."""
     identity: Path | None = None
-    """The folder with the identity for the ports of the servers; None: the user may have one."""
+    """The directory with the identity for the ports of the servers; None: the user may have one."""
     memory: MemberMemory | None = None
     """The members that this machine remembers."""
 
@@ -110,17 +110,17 @@ async def _mount_and_serve(
     ports = ports._replace(network=network)
     nursery.start_soon(network.keep_renewed, request.addresses)
     notices = Notices(request.point, request.root, request.options.on_conflict)
-    with ExitStack() as folders:
+    with ExitStack() as directories:
 
         async def open_in(mode: Mode) -> Client:
             options = request.options._replace(mode=mode)
             with ExitStack() as opening:
-                folder = opening.enter_context(_folder(options, request.point))
-                own_ports = ports._replace(disk=RealDisk(folder))
+                directory = opening.enter_context(_directory(options, request.point))
+                own_ports = ports._replace(disk=RealDisk(directory))
                 client = await open_client(own_ports, identity, options, nursery, counters=counters)
                 if mode.disconnects and mode is request.options.mode:
                     await _compare(client, own_ports, request)
-                folders.push(opening.pop_all())
+                directories.push(opening.pop_all())
             if client.disconnection is not None:
                 notices.watch(client.disconnection.local)
             return client
@@ -140,7 +140,7 @@ async def _mount_and_serve(
 
         try:
             # Before the mount exists: it may hide a cache, and this process must not read it.
-            await log_other_caches(_lone_folder(request) if clients.disconnectable else "")
+            await log_other_caches(_lone_directory(request) if clients.disconnectable else "")
             await _Mounting(clients, request, ready, end, progress, ports).serve()
         finally:
             progress.set_ending()
@@ -148,10 +148,10 @@ async def _mount_and_serve(
             await _note_end(request, clients)
 
 
-def _folder(options: MountOptions, point: str) -> AbstractContextManager[str]:
-    """The folder for cached files, if the mode has one."""
+def _directory(options: MountOptions, point: str) -> AbstractContextManager[str]:
+    """The directory for cached files, if the mode has one."""
     if options.mode.sessions:
-        return cache_folder(options.cache_folder, point, works_alone=options.mode.disconnects)
+        return cache_directory(options.cache_directory, point, works_alone=options.mode.disconnects)
     return nullcontext("/")
 
 
@@ -184,13 +184,13 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
     """Tell the next mount how many changes are only on this machine."""
     options, point = request.options, request.point
     if options.mode.disconnects:
-        disk = RealDisk(_lone_folder(request))
+        disk = RealDisk(_lone_directory(request))
         await note_end(disk, options, point, clients.backlog)
 
 
-def _lone_folder(request: MountRequest) -> str:
-    """The folder of a client that works without servers."""
-    return folder_of(request.options.cache_folder, request.point, works_alone=True)
+def _lone_directory(request: MountRequest) -> str:
+    """The directory of a client that works without servers."""
+    return directory_of(request.options.cache_directory, request.point, works_alone=True)
 
 
 async def _close(clients: Clients, progress: Progress) -> None:
@@ -287,8 +287,8 @@ class _Mounting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._unmount_on_request, driver)
                 if (status_file := self._progress.status_file) is not None:
-                    folder = _lone_folder(self._request)
-                    control = Control(self._clients, self._request.root, folder)
+                    directory = _lone_directory(self._request)
+                    control = Control(self._clients, self._request.root, directory)
                     await nursery.start(control.serve, self._ports, status_file.socket)
                 nursery.start_soon(self._announce, name, mount)
                 try:

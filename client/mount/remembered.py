@@ -1,7 +1,7 @@
 """What was mounted on a mount point in a mode that works without servers.
 
 With this the next mount there needs no server: neither to find the root of a volume, nor to learn
-its mode. It is a file in the folder of the cache (``cache_dir.py``).
+its mode. It is a file in the directory of the cache (``cache_dir.py``).
 """
 
 from collections.abc import Sequence
@@ -15,7 +15,7 @@ from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ..coda.disconnected.salvage import Backlog
 from ..options import MountOptions
-from ..wholefile.cache_dir import folder_of
+from ..wholefile.cache_dir import directory_of
 
 NAME = "mounted"
 
@@ -43,13 +43,13 @@ class Remembered(msgspec.Struct, frozen=True):
 
 def remembered(options: MountOptions, point: str) -> Remembered:
     """What is known of earlier mounts on this point. Nothing is locked."""
-    return remembered_in(Path(folder_of(options.cache_folder, point, works_alone=True)))
+    return remembered_in(Path(directory_of(options.cache_directory, point, works_alone=True)))
 
 
-def remembered_in(folder: Path) -> Remembered:
+def remembered_in(directory: Path) -> Remembered:
     """The same from a cache directory."""
     try:
-        return msgspec.json.decode((folder / NAME).read_bytes(), type=Remembered)
+        return msgspec.json.decode((directory / NAME).read_bytes(), type=Remembered)
     except (OSError, msgspec.DecodeError):
         return Remembered()
 

@@ -1,8 +1,9 @@
 """A status file for each mount: which process serves it, and how much it still has to write.
 
-The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs, or in a folder of the user's
-own in the temporary folder. ``tidefs umount`` opens the file first, and reads it until the process
-has ended. The process removes the name at its end, so the open file still has the outcome.
+The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs, or in a directory of the
+user's own in the temporary directory. ``tidefs umount`` opens the file first, and reads it until
+the process has ended. The process removes the name at its end, so the open file still has the
+outcome.
 
 Files are named after the mount's device number. The kernel gives that to the next mount at once,
 while the process of the last one is still ending: both may use the same names for a moment.
@@ -56,7 +57,7 @@ class StatusFile:
 
     def __init__(self, mount: Mount, driver: str) -> None:
         pid = os.getpid()
-        self._path = runtime_folder() / _name_of(mount)
+        self._path = runtime_directory() / _name_of(mount)
         self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
         """Where this process answers commands (`client/mount/control.py`)."""
         self._status = Status(pid, began(pid) or 0, mount.point, driver, socket=self.socket.name)
@@ -105,7 +106,7 @@ class StatusFile:
 
 def socket_of(mount: Mount) -> Path:
     """Where the process of a mount of this user answers commands."""
-    path = runtime_folder() / _name_of(mount)
+    path = runtime_directory() / _name_of(mount)
     status = status_of(mount)
     return path.with_name(status.socket) if status and status.socket else path.with_suffix(SOCKET)
 
@@ -137,15 +138,15 @@ def _if_running(mount: Mount, file: int) -> Status | None:
 
 
 def _open(mount: Mount) -> int | None:
-    """The opened status file: from the folder of this user, and for root also from those of the
+    """The opened status file: from the directory of this user, and for root also from those of the
     mount's owner. Root does not trust these: they may contain anything."""
-    folders = [runtime_folder()]
+    directories = [runtime_directory()]
     if os.geteuid() == 0 and mount.owner != 0:
-        folders += [Path(f"/run/user/{mount.owner}/tidefs"), _temporary(mount.owner)]
-    for folder in folders:
+        directories += [Path(f"/run/user/{mount.owner}/tidefs"), _temporary(mount.owner)]
+    for directory in directories:
         try:
             return os.open(
-                folder / _name_of(mount),
+                directory / _name_of(mount),
                 os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK,
             )
         except OSError:
@@ -216,26 +217,26 @@ def began(pid: int) -> int | None:
     return None if state in "ZX" else int(fields[18])
 
 
-def runtime_folder() -> Path:
-    """The folder for status files, which is created if need be; only for this user."""
+def runtime_directory() -> Path:
+    """The directory for status files, which is created if need be; only for this user."""
     uid = os.geteuid()
     if uid == 0:
-        folder = Path("/run/tidefs")
+        directory = Path("/run/tidefs")
     elif given := os.environ.get("XDG_RUNTIME_DIR"):
-        folder = Path(given) / "tidefs"
+        directory = Path(given) / "tidefs"
     else:
-        folder = _temporary(uid)
+        directory = _temporary(uid)
     try:
-        folder.mkdir(mode=0o700, exist_ok=True)
-        found = folder.lstat()
+        directory.mkdir(mode=0o700, exist_ok=True)
+        found = directory.lstat()
     except OSError as error:
-        raise TideError(Code.ACCESS_DENIED, f"{folder}: {error.strerror}") from None
+        raise TideError(Code.ACCESS_DENIED, f"{directory}: {error.strerror}") from None
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != uid or found.st_mode & 0o022:
         raise TideError(
             Code.ACCESS_DENIED,
-            f"{folder} must be a folder of user {uid} that nobody else may write to: remove it",
+            f"{directory} must be a folder of user {uid} that nobody else may write to: remove it",
         )
-    return folder
+    return directory
 
 
 def _temporary(uid: int) -> Path:

@@ -97,8 +97,8 @@ def _unmounters(point: str) -> list[int]:
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[:-1]
             if not any(os.path.basename(word) in UNMOUNTERS for word in words):
                 continue
-            folder = os.readlink(f"/proc/{pid}/cwd")
-            named = (os.path.normpath(os.path.join(folder, os.fsdecode(word))) for word in words)
+            directory = os.readlink(f"/proc/{pid}/cwd")
+            named = (os.path.normpath(os.path.join(directory, os.fsdecode(word))) for word in words)
             if point in named:
                 found.append(linux.pidfd_open(pid))
         except OSError:

@@ -16,7 +16,7 @@ from ...fs.messages.base import Message, Request
 from .counters import Counters
 from .future import Future
 from .leader_link import Link, LinkKeeper
-from .retryable_errors import MAYBE_DONE, REPEATED, is_change, opened_inode, opens, without_promise
+from .retryable_errors import MAYBE_DONE, REPEATED, is_change, opened_inode, opens, without_lease
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable
 
@@ -202,7 +202,7 @@ class InflightRequests:
     def _late_result(self, flight: _Flight, reply: Message, payload: memoryview) -> Any:
         """The result where it is not taken from the reply as that is read."""
         if flight.recalls != self._repeater.recalls:
-            reply = without_promise(reply)
+            reply = without_lease(reply)
         return flight.select(reply, payload)
 
     async def _keep_open(self, flight: _Flight, since: int, inode: int) -> None:

@@ -17,12 +17,12 @@ from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.remembered import MemberMemory
 from ...fs.errors import Code, TideError
-from ...fs.limits import CALL_TIMEOUT_MS, RECALL_PATIENCE_MS, SESSION_KEEPALIVE_MS
+from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
+from ...fs.messages.leases import Downgrade, Downgraded
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession
 from ...fs.messages.monitoring import GetTransfers, Transfers
-from ...fs.messages.promises import Downgrade, Downgraded
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Identity, Incoming, Peer
@@ -65,7 +65,7 @@ class SessionOwner(NamedTuple):
     pid: int
     timeout_ms: int | None = None
     """Of a soft mount; None: a hard mount."""
-    promises: bool = False
+    leases: bool = False
     """Whether it wants promises with the replies."""
 
 
@@ -272,7 +272,7 @@ class LinkKeeper:
     async def _reply_after(self, incoming: Incoming, done: trio.Event) -> None:
         """BUSY when that takes long, for instance because too few chunkservers are up to write to.
         The work continues, and the metaserver sends the request again."""
-        with trio.move_on_after(RECALL_PATIENCE_MS / 1000):
+        with trio.move_on_after(RECALL_TIMEOUT_MS / 1000):
             await done.wait()
             incoming.reply(Done())
             return
@@ -297,7 +297,7 @@ class LinkKeeper:
             if self.session is None:
                 self._nonce = self._nonce or self._ports.randomness.bytes(16)
                 owner = self._owner
-                request = OpenSession(self._nonce, owner.host, owner.pid, owner.promises)
+                request = OpenSession(self._nonce, owner.host, owner.pid, owner.leases)
                 asked_ns = self._now_ns()
                 opened = await peer.call(request)
                 self._nonce = b""

@@ -101,8 +101,12 @@ class LocalChunks:
 
     def found(self, handle: int, version: int, told: ChunkFile, sums: Buffer) -> None:
         """The server has told where a chunk is."""
-        folder, _, name = told.path.rpartition("/")
-        if not folder.startswith("/") or ".." in folder.split("/") or name != f"{handle:016x}":
+        directory, _, name = told.path.rpartition("/")
+        if (
+            not directory.startswith("/")
+            or ".." in directory.split("/")
+            or name != f"{handle:016x}"
+        ):
             return  # the server was started with a relative path, or this is no chunk
         path = told.path.lstrip("/")
         try:

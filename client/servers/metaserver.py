@@ -26,10 +26,10 @@ from ...fs.discovery.remembered import MemberMemory
 from ...fs.errors import Code, TideError
 from ...fs.limits import FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request
+from ...fs.messages.leases import Recall
 from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
 from ...fs.messages.monitoring import Transfers
-from ...fs.messages.promises import Recall
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from .counters import Counters
@@ -37,7 +37,7 @@ from .inflight import Failure, InflightRequests
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
-from .retryable_errors import MAYBE_DONE, PATIENT, is_change, opened_inode, opens, without_promise
+from .retryable_errors import MAYBE_DONE, PATIENT, is_change, opened_inode, opens, without_lease
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable, session_expired
 from .transfer_meter import TransferMeter
@@ -240,7 +240,7 @@ class MetaClient:
     ) -> tuple[R, memoryview]:
         recalls = self.recalls
         reply, content = await self.exchange(request, payload)
-        return (reply if self.recalls == recalls else without_promise(reply)), content
+        return (reply if self.recalls == recalls else without_lease(reply)), content
 
     def _unanswered(self, what: str) -> str:
         return f"{what}; {self._links.describe_trouble()}"

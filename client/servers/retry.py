@@ -14,22 +14,22 @@ from contextlib import contextmanager
 import trio
 
 from ...fs.errors import TABLE, Code, TideError
-from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_PATIENCE_MS
+from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
 from ...fs.ports.clock import Clock
 
 NS_PER_MS = 1_000_000
 
-ROOM_PATIENCE_MS = 120_000
+SPACE_TIMEOUT_MS = 120_000
 """So long a write waits for the trash to be emptied."""
 
 FULL_ATTEMPTS = 4
-FULL_PATIENCE_MS = 2_000
+FULL_TIMEOUT_MS = 2_000
 """The leader replaces a full replica if it can, and learns the free space with each heartbeat. A
 write that still meets one after so many attempts and so much time fails with NO_SPACE."""
 
-PROMISE_RETRY_MS = 5
-PROMISE_RETRY_MAX_MS = 100
-PROMISE_RETRY_FACTOR = 1.25
+LEASE_RETRY_MS = 5
+LEASE_RETRY_MAX_MS = 100
+LEASE_RETRY_FACTOR = 1.25
 
 _DATA_MISSING = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK})
 """No replica that can be reached has the bytes. A server that has them may be starting; but if none
@@ -71,7 +71,7 @@ class Retry:
             self._full_since_ns = now_ns
         self._full_attempts += 1
         waited_ms = (now_ns - self._full_since_ns) // NS_PER_MS
-        if self._full_attempts < FULL_ATTEMPTS or waited_ms < FULL_PATIENCE_MS:
+        if self._full_attempts < FULL_ATTEMPTS or waited_ms < FULL_TIMEOUT_MS:
             return error
         return TideError(Code.NO_SPACE, error.detail)
 
@@ -81,24 +81,24 @@ class Retry:
         tried_ms = (self._clock.monotonic_ns() - self._began_ns) // NS_PER_MS
         if self._timeout_ms is not None and tried_ms >= self._timeout_ms:
             raise _timed_out(tried_ms, str(error)) from error
-        if error.code in _DATA_MISSING and tried_ms >= DATA_PATIENCE_MS:
+        if error.code in _DATA_MISSING and tried_ms >= DATA_TIMEOUT_MS:
             raise error
-        if error.code is Code.NO_SPACE and tried_ms >= ROOM_PATIENCE_MS:
+        if error.code is Code.NO_SPACE and tried_ms >= SPACE_TIMEOUT_MS:
             raise error
         await trio.sleep(max(self._delays.next_ms(), error.delay_ms) / 1000)
 
 
-async def ask_until(is_promised: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
+async def ask_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
     """Ask for a promise until there is one. No other task runs between that and the return.
 
     The servers make none while a session changes the inode, or has to answer a recall of it. That
     usually takes a moment; but a session that is gone is waited for until its lease ends, so the
     pauses grow.
     """
-    delays = _Delays(PROMISE_RETRY_MS, PROMISE_RETRY_MAX_MS, PROMISE_RETRY_FACTOR)
-    while not is_promised():
+    delays = _Delays(LEASE_RETRY_MS, LEASE_RETRY_MAX_MS, LEASE_RETRY_FACTOR)
+    while not is_leased():
         await ask()
-        if not is_promised():
+        if not is_leased():
             await trio.sleep(delays.next_ms() / 1000)
 
 

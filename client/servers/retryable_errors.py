@@ -48,13 +48,13 @@ def opens(request: Request[Any]) -> bool:
     )
 
 
-def without_promise(reply: Any) -> Any:
+def without_lease(reply: Any) -> Any:
     """The reply, when it is processed so late that a recall may have come in after it."""
-    return msgspec.structs.replace(reply, promised=False) if _is_promised(reply) else reply
+    return msgspec.structs.replace(reply, leased=False) if _is_leased(reply) else reply
 
 
-def _is_promised(reply: object) -> bool:
-    return isinstance(reply, Entry | Node | Content | Listing) and reply.promised
+def _is_leased(reply: object) -> bool:
+    return isinstance(reply, Entry | Node | Content | Listing) and reply.leased
 
 
 def opened_inode(request: Request[Any], reply: object) -> int:

@@ -106,10 +106,10 @@ class Appender:
             or file.failure is not None
             or file.lost is not None
             or self._backend.clock.monotonic_ns() >= turn.until_ns
-            or not self._writer.has_room(len(data))
+            or not self._writer.has_space(len(data))
         ):
             return None
-        if self._mode.write_through or self._mode.promises:
+        if self._mode.write_through or self._mode.leases:
             return self._write_here(file, data)
         return self._write(file, data)
 
@@ -190,8 +190,8 @@ class Appender:
             await self._writer.flush(file)  # raises the error if it persists
         while True:
             await self._take_turn(file)
-            if not self._writer.has_room(length):
-                await self._writer.wait_room(length)
+            if not self._writer.has_space(length):
+                await self._writer.wait_space(length)
             await self._claim(file)
             if self.has_turn(file):
                 return

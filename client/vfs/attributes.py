@@ -40,7 +40,7 @@ class InodeAttributes:
         local_changes: LocalChanges,
         appender: Appender,
         *,
-        promises: bool,
+        leases: bool,
     ) -> None:
         self._files = files
         self._metadata = metadata
@@ -48,7 +48,7 @@ class InodeAttributes:
         self._open_files = open_files
         self._local_changes = local_changes
         self._appender = appender
-        self._promises = promises
+        self._leases = leases
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
         """The cached attributes, if they are valid; otherwise the servers are asked."""
@@ -65,7 +65,7 @@ class InodeAttributes:
         for opened in self._open_files.directories.all():
             if opened.inode == inode:
                 return opened.attributes
-        cached = self._attributes.peek(inode) if self._promises else None
+        cached = self._attributes.peek(inode) if self._leases else None
         is_directory = cached is not None and cached.attributes.kind is Kind.DIRECTORY
         return cached.attributes if cached is not None and is_directory else None
 

@@ -14,7 +14,7 @@ from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.limits import CONTENTS_MAX, INLINE_MAX_BYTES
-from ...fs.messages.promises import Contents, GetContents
+from ...fs.messages.leases import Contents, GetContents
 from ..file_io.file import File
 from ..file_io.readahead import DirectoryReadAhead
 from ..servers.future import finally_, then
@@ -36,7 +36,7 @@ class CoherentReads:
         self._attributes = core.metadata.attributes
         self._kernel_pages = core.kernel_pages
         self._reintegrator = core.reintegrator
-        self._promises = core.promises
+        self._leases = core.leases
         self._reader = core.reader
         self._settle = settle
         self._siblings = DirectoryReadAhead(core.metadata.names.inodes)
@@ -54,10 +54,10 @@ class CoherentReads:
             unit_bytes = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
             asked = self._reader.ask(file, offset, length, unit_bytes, keep=not opened.paged)
             if asked is not None:
-                return self._read_if_promised(opened, offset, length, asked)
+                return self._read_if_leased(opened, offset, length, asked)
             if file.inline is not False and self._is_small_and_missing(file.inode):
                 return self._read_small(opened, offset, length)
-        return self._read_when_promised(opened, offset, length)
+        return self._read_when_leased(opened, offset, length)
 
     def _is_settled(self, file: File) -> bool:
         """Whether it is promised, and its bytes are there to stay."""
@@ -78,7 +78,7 @@ class CoherentReads:
         self._siblings.was_read(file.inode)
         return file.get(offset, end)
 
-    def _read_if_promised(
+    def _read_if_leased(
         self, opened: OpenFile, offset: int, length: int, asked: Awaitable[Buffer]
     ) -> Awaitable[Buffer]:
         """The bytes that were requested under a promise, if it has lasted until they arrive.
@@ -90,7 +90,7 @@ class CoherentReads:
             if self._has_lasted(file, connection):
                 self._kernel_pages.filled(file)
                 return found
-            return self._read_when_promised(opened, offset, length)
+            return self._read_when_leased(opened, offset, length)
 
         return finally_(then(asked, check), file.read_ended)
 
@@ -112,12 +112,12 @@ class CoherentReads:
         def learned(answer: tuple[Contents, Buffer]) -> MaybeAwaitable[Buffer]:
             self._metadata.learn_contents(answer)
             found = self._from_memory(file, offset, length)
-            return self._read_when_promised(opened, offset, length) if found is None else found
+            return self._read_when_leased(opened, offset, length) if found is None else found
 
         return then(
             self._meta.start_exchange(GetContents([file.inode, *wanted])),
             learned,
-            lambda _: self._read_when_promised(opened, offset, length),
+            lambda _: self._read_when_leased(opened, offset, length),
         )
 
     def _is_small_and_missing(self, inode: int) -> bool:
@@ -130,7 +130,7 @@ class CoherentReads:
             and not self._reintegrator.touches(inode)
         )
 
-    async def _read_when_promised(self, opened: OpenFile, offset: int, length: int) -> Buffer:
+    async def _read_when_leased(self, opened: OpenFile, offset: int, length: int) -> Buffer:
         file = opened.file
         while True:
             if file.is_in_doubt(self._meta.session):
@@ -142,7 +142,7 @@ class CoherentReads:
                 async with file.appending:
                     with suppress(TideError):
                         await self._settle(file)
-            await self._promises.hold(file)
+            await self._leases.hold(file)
             connection = self._attributes.connection
             file.reading += 1
             try:

@@ -29,6 +29,7 @@ from .directories import Directories
 from .directory_modes import DirectoryModes
 from .free_space import FreeSpace
 from .kernel import Kernel, KernelPages
+from .leases import Leases
 from .local_changes import LocalChanges
 from .local_servers import LocalServers
 from .metadata import LocalCopies, Metadata
@@ -36,14 +37,13 @@ from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
 from .privileges import Privileges
-from .promises import Promises
 from .recalls import Recalls
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
 from .xattrs import ExtendedAttributes
 
-CHUNKS_PATIENCE_MS = 4_000
+CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work without servers waits so long for chunkservers."""
 
 
@@ -56,7 +56,7 @@ class Environment(NamedTuple):
     mode: Mode
     nursery: trio.Nursery
     """For background tasks. It must live until the vfs is closed."""
-    patience_ms: int | None = None
+    timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
     host: str = ""
@@ -87,9 +87,9 @@ class Core:
         self.local = environment.local
         changes = ModificationLog()
         handles = HandleTables()
-        self.kernel = Kernel(promises=mode.promises)
+        self.kernel = Kernel(leases=mode.leases)
         self.kernel_pages = KernelPages(self.kernel)
-        self.free_space = FreeSpace(meta, clock, promises=mode.promises)
+        self.free_space = FreeSpace(meta, clock, leases=mode.leases)
         self.files = FileTable(
             environment.cache_bytes, deferred=changes.kept, errors=WritebackErrors(handles.on)
         )
@@ -103,9 +103,7 @@ class Core:
             self.kernel,
             copies,
         )
-        self.open_files = OpenFiles(
-            meta, self.files, self.metadata, handles, promises=mode.promises
-        )
+        self.open_files = OpenFiles(meta, self.files, self.metadata, handles, leases=mode.leases)
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
@@ -126,20 +124,18 @@ class Core:
             clock,
             nursery,
             self.metadata.absorb,
-            environment.patience_ms,
+            environment.timeout_ms,
             self.reintegrator,
             buffers=not (mode.write_through or mode.sessions),
-            patience_ms=None if environment.local is None else CHUNKS_PATIENCE_MS,
+            offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
         )
-        self.promises = Promises(
-            meta, self.metadata, self.reintegrator, copies, exist=mode.promises
-        )
+        self.leases = Leases(meta, self.metadata, self.reintegrator, copies, exist=mode.leases)
         self.reader = Reader(self.backend)
-        self.writer = Writer(self.backend, self.files, self.promises.claim_again)
+        self.writer = Writer(self.backend, self.files, self.leases.claim_again)
         self.deferred_writes = DeferredWrites(self.backend, self.writer)
         self.reintegrator.stage = self.deferred_writes.stage
         self.local_changes = LocalChanges(
-            meta, clock, nursery, self.metadata, self.promises, self.reintegrator
+            meta, clock, nursery, self.metadata, self.leases, self.reintegrator
         )
         self.recalls = Recalls(
             nursery,
@@ -147,7 +143,7 @@ class Core:
             self.metadata,
             self.open_files,
             self.kernel,
-            self.promises,
+            self.leases,
             self.local_changes,
             self.reintegrator,
             self.writer,
@@ -158,7 +154,7 @@ class Core:
             self.files,
             self.metadata,
             self.open_files,
-            self.promises,
+            self.leases,
             self.writer,
             self.deferred_writes,
             copies,
@@ -169,7 +165,7 @@ class Core:
             self.open_files,
             self.local_changes,
             self.locks.appender,
-            promises=mode.promises,
+            leases=mode.leases,
         )
         mount_xattrs = MountXattrs(
             meta,

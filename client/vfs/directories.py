@@ -73,7 +73,7 @@ class Directories:
         keep = self._kernel_has(inode, self._names.version(inode))
         if (
             known is not None
-            and self._kernel.promised is not None
+            and self._kernel.leased is not None
             and self._attributes.trusted(inode)
         ):
             if keep:
@@ -91,7 +91,7 @@ class Directories:
         """The servers were asked for the directory's version, so the first readdir need not ask.
         The kernel keeps its listing only if the attributes of all entries are valid as well.
         Otherwise it would ask for them one by one, where a new listing brings them all at once."""
-        self._metadata.absorb(reply.attributes, promised=reply.promised)
+        self._metadata.absorb(reply.attributes, leased=reply.leased)
         directory = OpenDirectory(reply.attributes)
         version = directory.asked = reply.attributes.data_version
         keep = self._kernel_has(inode, version) and self._attributes.trusts_all(
@@ -113,9 +113,7 @@ class Directories:
 
     def _open_directory(self, directory: OpenDirectory, *, keep: bool) -> OpenedDirectory:
         handle = self._open.add(directory)
-        kernel_keeps = (
-            self._mode.entries.ground is Ground.UNTIL or self._kernel.promised is not None
-        )
+        kernel_keeps = self._mode.entries.ground is Ground.UNTIL or self._kernel.leased is not None
         if not (self._mode.cache_data and kernel_keeps):
             return OpenedDirectory(handle, keep_listing=False, cache_listing=False)
         if not keep and self._kernel_listings.is_read(directory.inode):
@@ -151,8 +149,8 @@ class Directories:
         inode, version = directory.inode, directory.stream.listed
         if directory.cached:
             self._kernel_listings.added(inode, version, self._names_until_ns(inode))
-            if self._kernel.promised is not None:
-                self._kernel.promised.keeps_bytes(inode, version)
+            if self._kernel.leased is not None:
+                self._kernel.leased.keeps_bytes(inode, version)
         is_right = version == self._names.version(inode)
         return self._metadata.known_all(inode if is_right else None, entries)
 
@@ -161,7 +159,7 @@ class Directories:
         cached = self._attributes.peek(directory)
         if cached is None:
             return 0
-        if not self._mode.promises:
+        if not self._mode.leases:
             return cached.trusted_until_ns
         now_ns = self._clock.monotonic_ns()
         if not self._metadata.name_trust_ms(directory, now_ns, listed=True):
@@ -178,7 +176,7 @@ class Directories:
     def _walk_on(self, inode: int, page: Page) -> None:
         """A directory is listed from its start: fetch those that may come next. The requests are
         sent here, together."""
-        if not (self._mode.promises and self._meta.is_linked):
+        if not (self._mode.leases and self._meta.is_linked):
             return
         for following in self._walks.listed(inode, page):
             self._nursery.start_soon(self._fetch_next, following, self._fetch_whole(following))
@@ -209,7 +207,7 @@ class Directories:
                 return []  # it was removed, so it was empty
             raise
         page = self._turn(directory, cookie, page)
-        if new and not page.end and self._mode.promises:
+        if new and not page.end and self._mode.leases:
             # The request is sent here: tasks run when the kernel has nothing more to ask.
             asked = self._fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
@@ -246,11 +244,11 @@ class Directories:
         known = self._listings.version(directory.inode)
         if known is None:
             return 0
-        return known if self._mode.promises and is_trusted else None
+        return known if self._mode.leases and is_trusted else None
 
     def _ask_version(self, inode: int) -> Awaitable[int]:
         def learn(reply: Node) -> int:
-            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
             return reply.attributes.data_version
 
         return then(self._meta.start(GetAttributes(inode)), learn)
@@ -282,10 +280,10 @@ class Directories:
 
     def _fetched(self, cookie: int, reply: Listing) -> NewPage:
         inode, version = reply.directory.inode, reply.directory.data_version
-        self._metadata.absorb(reply.directory, promised=reply.promised)
+        self._metadata.absorb(reply.directory, leased=reply.leased)
         collection = self._names.collection(inode)
         for entry in reply.entries:
-            self._metadata.absorb(entry.attributes, promised=reply.promised)
+            self._metadata.absorb(entry.attributes, leased=reply.leased)
             self._names.put(inode, entry.name, entry.attributes.inode, version)
             self._metadata.is_in(inode, entry.attributes)
         inodes = [entry.attributes.inode for entry in reply.entries]
@@ -313,7 +311,7 @@ class Directories:
         """Whether to list a directory before a name in it is looked up: it has few, and none of
         them is known. Who looks at one of them mostly goes on with the others. (What this machine
         lists in place of the servers may lack names that they have.)"""
-        is_asked = self._mode.promises and self._meta.is_linked
+        is_asked = self._mode.leases and self._meta.is_linked
         directory = self._attributes.trusted(inode) if is_asked else None
         return (
             directory is not None
@@ -339,7 +337,7 @@ class Directories:
 
     def looked_up(self, inode: int) -> None:
         """A name in a directory had to be looked up on the servers."""
-        directory = self._attributes.trusted(inode) if self._mode.promises else None
+        directory = self._attributes.trusted(inode) if self._mode.leases else None
         if directory is None or inode in self._learning:
             return
         if self._lookups.go_on(inode, directory.attributes.size):

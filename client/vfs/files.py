@@ -62,7 +62,7 @@ class FileOperations:
         another version are dropped."""
         if flags & (os.O_ACCMODE | os.O_TRUNC) and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
-        file = self._open_files.open_promised(inode)
+        file = self._open_files.open_leased(inode)
         if file is not None:
             return self._contents.open(file, flags, kill_privileges=kill_privileges)
         before = self._attributes.get(inode)

@@ -16,12 +16,12 @@ file takes space until the servers know that it is closed, and have deleted it."
 
 
 class FreeSpace:
-    """Caches the servers' replies for a moment, in modes with ``promises``."""
+    """Caches the servers' replies for a moment, in modes with ``leases``."""
 
-    def __init__(self, meta: MetaServers, clock: Clock, *, promises: bool) -> None:
+    def __init__(self, meta: MetaServers, clock: Clock, *, leases: bool) -> None:
         self._meta = meta
         self._clock = clock
-        self._promises = promises
+        self._leases = leases
         self._known: dict[int, tuple[Space, int]] = {}
         """By inode, with the time until which it is valid."""
         self._settled_ns: int | None = 0
@@ -44,7 +44,7 @@ class FreeSpace:
 
         def learn(space: Space) -> Space:
             settled_ns = self._settled_ns
-            if self._promises and settled_ns is not None and now_ns >= settled_ns:
+            if self._leases and settled_ns is not None and now_ns >= settled_ns:
                 if len(self._known) >= SPACES_KNOWN_MAX:
                     self._known.clear()
                 self._known[inode] = space, now_ns + SPACE_TRUST_MS * NS_PER_MS

@@ -10,7 +10,7 @@ supplementary groups and capabilities. So the vfs checks none.
 
 A driver cancels the awaitable of a request that a signal has interrupted. It does so at once only
 for a lock that is waited for. Any other request is cancelled when the signal kills the caller and
-the request has taken INTERRUPT_PATIENCE_MS, because applications do not expect EINTR from a file
+the request has taken INTERRUPT_TIMEOUT_MS, because applications do not expect EINTR from a file
 system.
 """
 
@@ -253,7 +253,7 @@ class KernelCaches(Protocol):
     from another thread.
     """
 
-    promises: "PromisedCaches | None"
+    leases: "LeasedCaches | None"
     """None: the kernel may not cache what is believed under a promise."""
 
     reads_files: bool
@@ -282,7 +282,7 @@ MIXED = -1
 """Not a data version: the bytes are of several, or of one that is not known."""
 
 
-class PromisedCaches(Protocol):
+class LeasedCaches(Protocol):
     """The kernel's caches, in a mode with promises: they are invalidated before a promise ends."""
 
     def may_believe_attributes(self, inode: int, version: int) -> bool:

@@ -4,24 +4,24 @@ from collections.abc import Awaitable, Iterable
 
 import trio
 
-from ...fs.limits import KERNEL_BYTES_PATIENCE_MS
+from ...fs.limits import KERNEL_BYTES_TIMEOUT_MS
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .interface import MIXED, KernelCaches, Opened, PromisedCaches
+from .interface import MIXED, KernelCaches, LeasedCaches, Opened
 
 
 class Kernel:
     """The kernel's caches, as soon as there is a driver."""
 
-    def __init__(self, *, promises: bool) -> None:
-        """``promises``: the mode has them, so the kernel may cache under them."""
+    def __init__(self, *, leases: bool) -> None:
+        """``leases``: the mode has them, so the kernel may cache under them."""
         self.caches: KernelCaches | None = None
-        self._promises = promises
+        self._leases = leases
 
     @property
-    def promised(self) -> PromisedCaches | None:
+    def leased(self) -> LeasedCaches | None:
         """The kernel's caches, if they are used under promises."""
-        return self.caches.promises if self._promises and self.caches is not None else None
+        return self.caches.leases if self._leases and self.caches is not None else None
 
     @property
     def reads_files(self) -> bool:
@@ -58,17 +58,17 @@ class Kernel:
     def invalidate(self, inodes: Iterable[int]) -> Awaitable[None] | None:
         """Invalidate what the kernel has of these inodes. It is done at once, or when what is
         returned was awaited."""
-        promised = self.promised
-        return None if promised is None else promised.forget(inodes)
+        leased = self.leased
+        return None if leased is None else leased.forget(inodes)
 
     def invalidate_all(self, paged: Iterable[File]) -> None:
         """The same for all inodes, without waiting. ``paged``: open files whose pages the kernel
         may have. It does not check attributes before splice(2) reads from those."""
-        promised = self.promised
-        if promised is not None:
-            promised.forget_all()
+        leased = self.leased
+        if leased is not None:
+            leased.forget_all()
             for file in paged:
-                promised.forget_bytes(file.inode)
+                leased.forget_bytes(file.inode)
 
 
 class KernelPages:
@@ -84,19 +84,19 @@ class KernelPages:
     def are_current(self, file: File) -> bool:
         """Whether the kernel has pages of a file that is being opened, and all are of its
         version."""
-        promised = self._kernel.promised
-        assert promised is not None
+        leased = self._kernel.leased
+        assert leased is not None
         if not file.paged:
             self.closed(file)
-        return promised.bytes_version(file.inode) == file.version
+        return leased.bytes_version(file.inode) == file.version
 
     def filled(self, file: File) -> None:
         """The kernel gets bytes of the file's current version."""
-        promised = self._kernel.promised
-        if promised is None:
+        leased = self._kernel.leased
+        if leased is None:
             return
         if file.paged:
-            promised.keeps_bytes(file.inode, file.version)
+            leased.keeps_bytes(file.inode, file.version)
         else:
             self._read_unpaged.add(file.inode)
 
@@ -105,32 +105,32 @@ class KernelPages:
         the version of the pages is not known."""
         if file.inode in self._read_unpaged:
             self._read_unpaged.remove(file.inode)
-            promised = self._kernel.promised
-            if promised is not None:
-                promised.keeps_bytes(file.inode, MIXED)
+            leased = self._kernel.leased
+            if leased is not None:
+                leased.keeps_bytes(file.inode, MIXED)
 
     def invalidate_old(self, file: File) -> bool:
         """Invalidate pages of another version; whether there are some."""
-        promised = self._kernel.promised
-        if promised is None or promised.bytes_version(file.inode) in (None, file.version):
+        leased = self._kernel.leased
+        if leased is None or leased.bytes_version(file.inode) in (None, file.version):
             return False
-        promised.forget_bytes(file.inode)
+        leased.forget_bytes(file.inode)
         return True
 
     def invalidate(self, file: File) -> None:
         """Invalidate all pages: bytes have changed here, and the data version does not show that
         yet."""
-        promised = self._kernel.promised
-        if promised is not None and promised.bytes_version(file.inode) is not None:
-            promised.forget_bytes(file.inode)
+        leased = self._kernel.leased
+        if leased is not None and leased.bytes_version(file.inode) is not None:
+            leased.forget_bytes(file.inode)
 
     async def wait_invalidated(self, file: File) -> None:
         """Return when pages are invalidated, but do not wait for those that wait for other clients:
         read(2) does not use them, only a mapping and splice(2) do."""
-        promised = self._kernel.promised
-        if promised is not None:
-            with trio.move_on_after(KERNEL_BYTES_PATIENCE_MS / 1000):
-                await promised.bytes_forgotten(file.inode)
+        leased = self._kernel.leased
+        if leased is not None:
+            with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / 1000):
+                await leased.bytes_forgotten(file.inode)
 
     def without_old(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
         """The reply to an open(2): without pages of another version in the kernel, also for
@@ -140,7 +140,7 @@ class KernelPages:
         return self._when_invalidated(file, opened)
 
     async def _when_invalidated(self, file: File, opened: Opened) -> Opened:
-        promised = self._kernel.promised
-        if promised is not None:
-            await promised.bytes_forgotten(file.inode)
+        leased = self._kernel.leased
+        if leased is not None:
+            await leased.bytes_forgotten(file.inode)
         return opened

@@ -18,16 +18,16 @@ import trio
 from ...fs.errors import TideError
 from ...fs.limits import CLAIM_AGAIN_MS, CONFIRMED_MAX
 from ...fs.messages.base import Message
+from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import Change, Entry
 from ...fs.messages.modlog import MAKING
-from ...fs.messages.promises import ClaimFree, Nodes
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
+from .leases import Leases
 from .metadata import Metadata
-from .promises import Promises
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Message)
@@ -49,7 +49,7 @@ class LocalChanges:
         clock: Clock,
         nursery: trio.Nursery,
         metadata: Metadata,
-        promises: Promises,
+        leases: Leases,
         reintegrator: Reintegrator,
     ) -> None:
         self._meta = meta
@@ -57,7 +57,7 @@ class LocalChanges:
         self._nursery = nursery
         self._metadata = metadata
         self._attributes = metadata.attributes
-        self._promises = promises
+        self._leases = leases
         self._reintegrator = reintegrator
         self._wanted: dict[int, int] = {}
         """Directories that were changed, and the time from which on they may be claimed."""
@@ -102,7 +102,7 @@ class LocalChanges:
             assert isinstance(reply, Entry)
             directory = self._attributes.get(reply.parent.inode)
             assert directory is not None, "it is held exclusively"
-            self._metadata.absorb(reply.attributes, promised=True)
+            self._metadata.absorb(reply.attributes, leased=True)
             self._attributes.claim(reply.attributes.inode, directory.scope)
         return reply
 
@@ -144,7 +144,7 @@ class LocalChanges:
 
     async def _claim_directory(self, inode: int) -> None:
         with suppress(TideError):
-            await self._promises.ask_claim(inode)
+            await self._leases.ask_claim(inode)
         if self._attributes.claimed(inode):
             self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS
         else:  # another client is changing it
@@ -165,7 +165,7 @@ class LocalChanges:
             inode
             for inode in self._metadata.names.inodes(directory)
             if inode not in own
-            and self._attributes.is_promised(inode)
+            and self._attributes.is_leased(inode)
             and not self._attributes.owned(inode)
         )
 
@@ -173,9 +173,9 @@ class LocalChanges:
         """Claim those of these inodes that no other client uses; whether there are any."""
 
         def learn(reply: Nodes) -> bool:
-            claimed = reply.attributes if reply.promised else []
+            claimed = reply.attributes if reply.leased else []
             for at, attributes in enumerate(claimed):
-                self._metadata.absorb(attributes, promised=True)
+                self._metadata.absorb(attributes, leased=True)
                 self._attributes.claim(attributes.inode, reply.scopes[at] if reply.scopes else None)
             if claimed:
                 self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS

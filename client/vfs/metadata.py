@@ -17,6 +17,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES, KERNEL_NAMES_MS, READINGS_MAX
 from ...fs.messages.base import Message, Request
+from ...fs.messages.leases import Contents
 from ...fs.messages.meta import (
     Change,
     Content,
@@ -31,7 +32,6 @@ from ...fs.messages.meta import (
     RemoveDirectory,
     Unlink,
 )
-from ...fs.messages.promises import Contents
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, is_in_trash
 from ..cache.atimes import Readings
@@ -137,9 +137,9 @@ class Metadata:
 
     # --- replies
 
-    def absorb(self, attributes: Attributes, *, own: int = 0, promised: bool = False) -> None:
+    def absorb(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> None:
         """Update everything with attributes from a server. ``own``: how many of our own changes led
-        to them. ``promised``: a promise came with them; only where a reply is received, before a
+        to them. ``leased``: a promise came with them; only where a reply is received, before a
         recall can be.
 
         (`client/file_io/commit.py` sees to how the bytes of a file follow our own Commit; ``own``
@@ -155,7 +155,7 @@ class Metadata:
         change = 0 if before is None else before.attributes.change
         if before is not None and change < attributes.change:
             self._kernel_is_behind(inode, is_directory)
-        cached = self.attributes.see(attributes, own=own, promised=promised)
+        cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
             return
         if is_directory:
@@ -187,13 +187,13 @@ class Metadata:
     def _kernel_is_behind(self, inode: int, is_directory: bool) -> None:
         """Attributes have changed under a promise, so by an operation of this mount. The kernel may
         have older ones, such as a time that the servers have since replaced."""
-        promised = self._kernel.promised
-        if promised is None:
+        leased = self._kernel.leased
+        if leased is None:
             return
         if is_directory:
-            promised.names_changed(inode)
+            leased.names_changed(inode)
         else:
-            promised.changing((inode,))
+            leased.changing((inode,))
 
     def version_held(self, inode: int) -> int:
         """The data version of which all bytes are cached; 0: of none."""
@@ -227,8 +227,8 @@ class Metadata:
         reply, payload = answer
         content = memoryview(payload)
         for attributes, length in zip(reply.attributes, reply.lengths, strict=True):
-            if reply.promised:
-                self.absorb(attributes, promised=True)
+            if reply.leased:
+                self.absorb(attributes, leased=True)
                 file = self._files.get(attributes)
                 self.learn_content(file, Content(attributes, True), content[:length], 0)
             content = content[length:]
@@ -283,12 +283,12 @@ class Metadata:
         """How long the kernel may cache attributes that it gets now. The kernel has one set of
         attributes for an open file and for its name. Where these differ it must ask each time."""
         kernel_timeout_ms = self.attributes.kernel_timeout_ms(now_ns)
-        if not self._mode.promises:
+        if not self._mode.leases:
             return kernel_timeout_ms
-        promised, copies = self._kernel.promised, self._copies
-        if promised is None:
+        leased, copies = self._kernel.leased, self._copies
+        if leased is None:
             return lambda cached: 0
-        may_believe = promised.may_believe_attributes
+        may_believe = leased.may_believe_attributes
 
         def believed_ms(cached: Cached) -> int:
             attributes = cached.attributes
@@ -318,10 +318,10 @@ class Metadata:
         many, which it would look up next."""
         if parent is None or self._mode.entries.ground is Ground.NEVER:
             return 0
-        if self._mode.promises:
-            promised = self._kernel.promised
-            is_told = promised is not None and promised.may_believe_names(parent, listed=listed)
-            return KERNEL_NAMES_MS if is_told and self.attributes.is_promised(parent) else 0
+        if self._mode.leases:
+            leased = self._kernel.leased
+            is_told = leased is not None and leased.may_believe_names(parent, listed=listed)
+            return KERNEL_NAMES_MS if is_told and self.attributes.is_leased(parent) else 0
         cached = self.attributes.peek(parent)
         return 0 if cached is None else cached.trust_ms(now_ns)
 
@@ -339,7 +339,7 @@ class Metadata:
         also concern the inodes in ``also``, as far as they are known. If the inode is gone, forget
         it."""
         failed = self.failed_in if isinstance(request, _IN_DIRECTORY) else self.failed
-        if not self._mode.promises or not isinstance(request, Change):
+        if not self._mode.leases or not isinstance(request, Change):
             return then(
                 self._meta.start(request, payload), learn, lambda error: failed(inode, error)
             )
@@ -352,7 +352,7 @@ class Metadata:
         """Ask the servers for the attributes of an inode."""
 
         def learn(reply: Node) -> Known:
-            self.absorb(reply.attributes, promised=reply.promised)
+            self.absorb(reply.attributes, leased=reply.leased)
             return self.known(reply.attributes)
 
         return self.ask(inode, GetAttributes(inode), learn)
@@ -361,9 +361,9 @@ class Metadata:
         """A change of these inodes is about to be sent. Other clients may see it before this mount
         and its kernel do: so nothing that is cached of them is used until the returned function is
         called."""
-        promised = self._kernel.promised
-        if promised is not None:
-            promised.changing(inodes)
+        leased = self._kernel.leased
+        if leased is not None:
+            leased.changing(inodes)
         return self.attributes.begin_change(inodes)
 
     def not_as_believed(self, inodes: Sequence[int], lost: TideError | None) -> None:
@@ -406,7 +406,7 @@ class Metadata:
         if error.code is Code.STALE_HANDLE:
             self.attributes.lose(inode)
             self._gone(inode, keeps_basis=True)
-        elif self.attributes.is_promised(inode):
+        elif self.attributes.is_leased(inode):
             return  # the cache was right, so the error says nothing new
         elif error.code in (Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY):
             # The cached directory is out of date.
@@ -470,10 +470,10 @@ class Metadata:
             return
         if not self.readings.note(self.known(cached.attributes).attributes, self._clock.wall_ns()):
             return
-        promised = self._kernel.promised
-        if promised is not None:
-            if promised.bytes_version(inode) is not None:
-                promised.changing((inode,))
+        leased = self._kernel.leased
+        if leased is not None:
+            if leased.bytes_version(inode) is not None:
+                leased.changing((inode,))
         elif cached.trust_ms(self._clock.monotonic_ns()):
             self._kernel.invalidate_attributes(inode)
 

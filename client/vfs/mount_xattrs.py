@@ -114,12 +114,12 @@ class MountXattrs:
     def _belief(self, inode: int, cached: Cached) -> dict[str, Any]:
         now_ns = self._clock.monotonic_ns()
         is_trusted = self._attributes.trusted(inode) is not None
-        by_promise = self._mode.attributes.ground is Ground.PROMISED
+        by_lease = self._mode.attributes.ground is Ground.LEASED
         lease_ms = max(0, self._meta.lease_until_ns - now_ns) // NS_PER_MS
         return {
             "ground": self._mode.attributes.ground.value,
             "trusted": is_trusted,
-            "for_ms": (lease_ms if by_promise else cached.trust_ms(now_ns)) if is_trusted else 0,
+            "for_ms": (lease_ms if by_lease else cached.trust_ms(now_ns)) if is_trusted else 0,
             "exclusive": self._attributes.claimed(inode),
             "seen_ms_ago": (now_ns - cached.seen_ns) // NS_PER_MS,
             "change": cached.attributes.change,

@@ -99,7 +99,7 @@ class Names:
             if found is ABSENT and name not in DOTS:
                 if (
                     directory.seen_ns < self._metadata.changed_elsewhere_ns
-                    and not self._mode.promises
+                    and not self._mode.leases
                 ):
                     return self._lookup_absent(parent, name)
                 raise _absent(parent, name)
@@ -113,7 +113,7 @@ class Names:
         """Whether the cached attributes of a directory can be used. One with another mode may have
         been changed by this mount in that mode, which shows here only if attributes are
         promised."""
-        return self._mode.promises or directory.attributes.caching == self._mode.name
+        return self._mode.leases or directory.attributes.caching == self._mode.name
 
     def _lookup_absent(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         """A name is cached as absent, but changes of another mount have been noticed since. Then
@@ -121,7 +121,7 @@ class Names:
         which are made before the branch that refers to them."""
 
         def learn(reply: Node) -> MaybeAwaitable[Known]:
-            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
             if self._names.get(parent, name) is ABSENT:
                 raise _absent(parent, name)
             return self._lookup(parent, name)
@@ -132,7 +132,7 @@ class Names:
         version = self._names.version(parent)
 
         def learn(reply: Entry) -> Known:
-            self._metadata.absorb(reply.parent, promised=reply.promised)
+            self._metadata.absorb(reply.parent, leased=reply.leased)
             self._directories.looked_up(parent)
             return self._learned(parent, name, reply)
 
@@ -146,7 +146,7 @@ class Names:
         return then(self._meta.start(Lookup(parent, name)), learn, failed)
 
     def _learned(self, parent: int, name: bytes, reply: Entry) -> Known:
-        self._metadata.absorb(reply.attributes, promised=reply.promised)
+        self._metadata.absorb(reply.attributes, leased=reply.leased)
         inode = reply.attributes.inode
         self._names.put(parent, name, inode, reply.parent.data_version)
         if name not in DOTS:
@@ -158,7 +158,7 @@ class Names:
 
     def made(self, parent: int, name: bytes, reply: Entry) -> Known:
         """Learn from the reply to an operation that has made this name."""
-        self._metadata.absorb(reply.parent, own=True, promised=reply.promised)
+        self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
         return self._learned(parent, name, reply)
 
     def forget(self, inodes: object) -> None:
@@ -238,7 +238,7 @@ class Names:
         _check_name(name)
 
         def learn(reply: Entry) -> Known:
-            self._metadata.absorb(reply.attributes, own=True, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, own=True, leased=reply.leased)
             return self.made(parent, name, reply)
 
         return self._local_changes.change(parent, Link(inode, parent, name), learn, also=(inode,))
@@ -333,10 +333,10 @@ class Names:
             parent, name, ABSENT if stays is None else stays.inode, reply.parent.data_version
         )
         self._names.put(new_parent, new_name, moved, reply.new_parent.data_version)
-        promised = self._kernel.promised
-        if promised is not None:
+        leased = self._kernel.leased
+        if leased is not None:
             ends = ((parent, name), (new_parent, new_name))
-            promised.doubt(end for end in ends if not self._attributes.is_promised(end[0]))
+            leased.doubt(end for end in ends if not self._attributes.is_leased(end[0]))
         for attributes in (reply.attributes, stays):
             if attributes is not None:
                 self._metadata.absorb(attributes, own=True)

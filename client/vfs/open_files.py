@@ -153,9 +153,9 @@ class OpenFiles:
         metadata: Metadata,
         tables: HandleTables,
         *,
-        promises: bool,
+        leases: bool,
     ) -> None:
-        """``promises``: files may be opened under a promise."""
+        """``leases``: files may be opened under a promise."""
         self.handles = tables.files
         self.directories = tables.directories
         self.unannounced: set[int] = set()
@@ -169,7 +169,7 @@ class OpenFiles:
         self._meta = meta
         self._files = files
         self._metadata = metadata
-        self._promises = promises
+        self._leases = leases
 
     def usable(self, handle: int) -> OpenFile:
         """The open file with this number; EIO if locks on it were lost."""
@@ -179,9 +179,9 @@ class OpenFiles:
 
     # --- opening and closing
 
-    def open_promised(self, inode: int) -> File | None:
+    def open_leased(self, inode: int) -> File | None:
         """Open a file under its promise. None: there is no promise."""
-        if not self._promises:
+        if not self._leases:
             return None
         cached = self._metadata.attributes.trusted(inode)
         if cached is None or not cached.attributes.links:
@@ -201,7 +201,7 @@ class OpenFiles:
         inode = attributes.inode
         self._meta.opened(inode)
         self.unannounced.discard(inode)
-        self._metadata.absorb(attributes, promised=reply.promised)
+        self._metadata.absorb(attributes, leased=reply.leased)
         if attributes.links == 0 and not self._is_open(inode):
             # Another client has removed the last name: the kernel looks the path up again.
             self._meta.released(inode)

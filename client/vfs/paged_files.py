@@ -45,7 +45,7 @@ class PagedFiles:
         self._attributes = core.metadata.attributes
         self._open_files = core.open_files
         self._privileges = core.privileges
-        self._promises = core.promises
+        self._leases = core.leases
         self._locks = core.locks
         self._appender = core.locks.appender
         self._reintegrator = core.reintegrator
@@ -93,7 +93,7 @@ class PagedFiles:
         file.kernel_version = file.version
         append, unseen = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
         past_pages = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT
-        paged = self._kernel.promised is not None and not flags & past_pages
+        paged = self._kernel.leased is not None and not flags & past_pages
         if paged:
             keep_cache = self._kernel_pages.are_current(file)
         # Other clients may append as well, so the kernel does not know the size.
@@ -108,7 +108,7 @@ class PagedFiles:
         file = opened.file
         if not self._mode.cache_data:
             return self._reader.read_through(file, offset, length)
-        if self._mode.promises:
+        if self._mode.leases:
             return self._coherent.read(opened, offset, length)
         ahead = opened.read_ahead.follow(offset, length)
         unit_bytes = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
@@ -129,7 +129,7 @@ class PagedFiles:
                     self._kernel_pages.invalidate(file)
                 return len(data)
             return self._write_through(file, offset, data)
-        if file.failure is not None or file.lost or not self._writer.has_room(len(data)):
+        if file.failure is not None or file.lost or not self._writer.has_space(len(data)):
             return self._write_later(file, offset, data)
         return self._write_now(file, offset, data)
 
@@ -143,15 +143,15 @@ class PagedFiles:
             await file.lost.over.wait()
         if file.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
-        await self._writer.wait_room(len(data))
+        await self._writer.wait_space(len(data))
         return self._write_now(file, offset, data)
 
     async def _write_through(self, file: File, offset: int, data: Buffer) -> int:
         """Return when the bytes are committed; or, if the file is held exclusively, when they are
         in the modification log."""
-        await self._writer.wait_room(len(data))
+        await self._writer.wait_space(len(data))
         async with file.appending:  # one at a time: a failure drops all changes
-            await self._promises.ready_to_write(file)
+            await self._leases.ready_to_write(file)
             if self._deferred_writes.write(file, offset, data, in_turn=True):
                 if file.paged:
                     self._kernel_pages.invalidate(file)
@@ -289,7 +289,7 @@ class PagedFiles:
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file
-        await self._promises.claim(file)
+        await self._leases.claim(file)
         try:
             await self._holes.zero(file, start, end, size)
         except TideError as error:
@@ -336,7 +336,7 @@ class PagedFiles:
     async def _clone(
         self, source: File, source_offset: int, target: File, target_offset: int, length: int
     ) -> int:
-        await self._promises.claim(target)
+        await self._leases.claim(target)
         return await self._cloner.clone(source, source_offset, target, target_offset, length)
 
     # --- locks

@@ -1,7 +1,7 @@
 """Recalls: promises end, for some inodes or, on a new connection, for all.
 
 A recall is answered when nothing that began under the promise is in progress any more: see
-`promises.py`.
+`leases.py`.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
 from ..modlog.reintegrate import Reintegrator
 from .kernel import Kernel
+from .leases import Leases
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
-from .promises import Promises
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Recalls:
         metadata: Metadata,
         open_files: OpenFiles,
         kernel: Kernel,
-        promises: Promises,
+        leases: Leases,
         local_changes: LocalChanges,
         reintegrator: Reintegrator,
         writer: Writer,
@@ -48,7 +48,7 @@ class Recalls:
         self._attributes = metadata.attributes
         self._open_files = open_files
         self._kernel = kernel
-        self._promises = promises
+        self._leases = leases
         self._local_changes = local_changes
         self._reintegrator = reintegrator
         self._writer = writer
@@ -66,11 +66,11 @@ class Recalls:
             known_here_only = known_here_only or self._reintegrator.touches(inode)
             file = self._files.peek(inode)
             if file is not None and file.modified and self._attributes.owned(inode):
-                self._promises.unanswered.add(inode)
+                self._leases.unanswered.add(inode)
             self._attributes.recall(inode)
             # Changes whose session has expired have no promise. They wait for a new one, which they
             # get only after the recall was answered: so they are not waited for here.
-            is_written = inode in self._promises.unanswered
+            is_written = inode in self._leases.unanswered
             is_unannounced = inode in self._open_files.unannounced
             if file is not None and (file.reading or is_written or is_unannounced):
                 busy.append(file)
@@ -78,7 +78,7 @@ class Recalls:
                 file.stop_fetching()
         forgotten = self._kernel.invalidate(inodes)
         if busy or known_here_only:
-            return self._give_back_promises(busy, inodes, forgotten)
+            return self._give_back_leases(busy, inodes, forgotten)
         return forgotten
 
     def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
@@ -90,7 +90,7 @@ class Recalls:
             for known in map(self._attributes.peek, inodes)
         )
 
-    async def _give_back_promises(
+    async def _give_back_leases(
         self, files: list[File], inodes: list[int], forgotten: Awaitable[None] | None
     ) -> None:
         await self._send_changes()
@@ -99,12 +99,12 @@ class Recalls:
                 await file.readers.park()
             file.stop_fetching()
             await self._open_files.announce([file.inode])
-            if file.inode in self._promises.unanswered:
+            if file.inode in self._leases.unanswered:
                 try:
                     await self._writer.write_back(file)
                 except TideError as error:
                     log.warning("inode %d, which is recalled: %s", file.inode, error)
-            self._promises.unanswered.discard(file.inode)
+            self._leases.unanswered.discard(file.inode)
         cached_meanwhile = self._kernel.invalidate(inodes)
         for one in (forgotten, cached_meanwhile):
             if one is not None:
@@ -139,7 +139,7 @@ class Recalls:
         written = [
             file.inode
             for file in self._files.modified()
-            if self._attributes.owned(file.inode) or file.inode in self._promises.unanswered
+            if self._attributes.owned(file.inode) or file.inode in self._leases.unanswered
         ]
         self._kept = list(dict.fromkeys([*written, *self._reintegrator.held(), *locked]))
         self._keep_only(self._kept)
@@ -158,8 +158,8 @@ class Recalls:
         self._keep_only(self._kept if resumed else ())
         self._kept = []
         if not resumed:
-            self._promises.unanswered.clear()
+            self._leases.unanswered.clear()
         unannounced = self._open_files.unannounced
         if unannounced:
             self._nursery.start_soon(self._open_files.announce, list(unannounced))
-        self._promises.confirm_in(self._nursery)
+        self._leases.confirm_in(self._nursery)

@@ -37,8 +37,8 @@ class Restoring:
         finally:
             # The kernel moves its entry, which leads into the trash; after an error it keeps the
             # new name as absent.
-            if (promised := self._kernel.promised) is not None:
-                promised.doubt([(request.new_parent, request.new_name)])
+            if (leased := self._kernel.leased) is not None:
+                leased.doubt([(request.new_parent, request.new_name)])
 
     async def _restore(self, request: Rename) -> Restored:
         metadata, parent, name = self._metadata, request.new_parent, request.new_name

@@ -20,9 +20,9 @@ from ..file_io.writeback import Writer
 from ..locks.manager import LockManager
 from ..modes import Mode
 from .append import Appender
+from .leases import Leases
 from .metadata import LocalCopies, Metadata
 from .open_files import OpenFiles
-from .promises import Promises
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ class SessionLocks:
         files: FileTable,
         metadata: Metadata,
         open_files: OpenFiles,
-        promises: Promises,
+        leases: Leases,
         writer: Writer,
         deferred_writes: DeferredWrites,
         copies: LocalCopies | None,
@@ -68,7 +68,7 @@ class SessionLocks:
             deferred_writes,
             metadata.attributes,
             self.manager,
-            promises.claim,
+            leases.claim,
             self.lock_granted,
         )
 

@@ -1,4 +1,4 @@
-"""The folder on the local disk where a mount keeps whole files; one mount uses it at a time."""
+"""The directory on the local disk where a mount keeps whole files; one mount uses it at a time."""
 
 import hashlib
 import logging
@@ -17,31 +17,34 @@ log = logging.getLogger(__name__)
 NAME_BYTES = 200
 ROLE = "mount"
 ALONE = "+alone"
-"""At the end of a folder's name. In the name of a mount point a plus sign is quoted."""
+"""At the end of a directory's name. In the name of a mount point a plus sign is quoted."""
 ELSEWHERE = "+elsewhere"
 """In the default directory: a symbolic link to each directory that ``-o cache_dir=`` has named."""
 
 
-def default_folder() -> str:
-    """The folder of this user: below $XDG_CACHE_HOME, or ~/.cache."""
+def default_directory() -> str:
+    """The directory of this user: below $XDG_CACHE_HOME, or ~/.cache."""
     return str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tidefs")
 
 
-def folder_of(folder: str | None, point: str, *, works_alone: bool = False) -> str:
-    """The path of the folder of the mount on ``point``, below ``folder`` (None: the user's own).
+def directory_of(directory: str | None, point: str, *, works_alone: bool = False) -> str:
+    """The path of the directory of the mount on ``point``, below ``directory`` (None: the user's
+    own).
 
     ``works_alone``: for a mode that works without servers. It has another one, because in the
-    folder there may be the only copy of a file.
+    directory there may be the only copy of a file.
     """
-    parent = os.path.realpath(folder or default_folder())
+    parent = os.path.realpath(directory or default_directory())
     return os.path.join(parent, quote(point, safe="")[-NAME_BYTES:] + ALONE * works_alone)
 
 
 @contextmanager
-def cache_folder(folder: str | None, point: str, *, works_alone: bool = False) -> Iterator[str]:
-    """The folder of a mount (see ``folder_of``), locked. The next mount on the same point finds its
-    files again. BUSY if another mount uses it."""
-    own = folder_of(folder, point, works_alone=works_alone)
+def cache_directory(
+    directory: str | None, point: str, *, works_alone: bool = False
+) -> Iterator[str]:
+    """The directory of a mount (see ``directory_of``), locked. The next mount on the same point
+    finds its files again. BUSY if another mount uses it."""
+    own = directory_of(directory, point, works_alone=works_alone)
     parent = os.path.dirname(own)
     if Path(parent).is_relative_to(point):
         raise TideError(
@@ -50,14 +53,14 @@ def cache_folder(folder: str | None, point: str, *, works_alone: bool = False) -
             " local disk (-o cache_dir=FOLDER)",
         )
     with locked(own, ROLE):
-        if folder is not None:
+        if directory is not None:
             _register(parent, point)
         yield own
 
 
 def _register(parent: str, point: str) -> None:
-    """Let ``all_folders`` find the caches in ``parent``."""
-    links = Path(os.path.realpath(default_folder()), ELSEWHERE)
+    """Let ``all_directories`` find the caches in ``parent``."""
+    links = Path(os.path.realpath(default_directory()), ELSEWHERE)
     reason = "the mount hides it"
     if not links.is_relative_to(point):
         try:
@@ -76,35 +79,35 @@ def _register(parent: str, point: str) -> None:
     )
 
 
-def all_folders(folder: str | None = None) -> list[Path]:
+def all_directories(directory: str | None = None) -> list[Path]:
     """The cache directories of this user: in the default place, wherever ``-o cache_dir=`` has put
-    one, and in ``folder``."""
-    default = Path(default_folder())
-    parents = [default, *_entries(default / ELSEWHERE), *([Path(folder)] if folder else [])]
+    one, and in ``directory``."""
+    default = Path(default_directory())
+    parents = [default, *_entries(default / ELSEWHERE), *([Path(directory)] if directory else [])]
     real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)
-    return [one for parent in real for one in folders_in(parent) if _is_own(one)]
+    return [one for parent in real for one in directories_in(parent) if _is_own(one)]
 
 
-def folders_in(parent: Path) -> list[Path]:
+def directories_in(parent: Path) -> list[Path]:
     """The cache directories in one directory."""
     return [one for one in _entries(parent) if is_cache(one)]
 
 
-def is_cache(folder: Path) -> bool:
+def is_cache(directory: Path) -> bool:
     """Whether a mount has used the directory as its cache. A damaged cache may lack any file."""
-    has = {name for name in (LOCK, "identity", "c", "journal") if os.path.lexists(folder / name)}
-    return {"identity", "c"} <= has or (bool(has) and "%2F" in folder.name)
+    has = {name for name in (LOCK, "identity", "c", "journal") if os.path.lexists(directory / name)}
+    return {"identity", "c"} <= has or (bool(has) and "%2F" in directory.name)
 
 
-def _is_own(folder: Path) -> bool:
+def _is_own(directory: Path) -> bool:
     try:
-        return folder.stat().st_uid == os.geteuid()
+        return directory.stat().st_uid == os.geteuid()
     except OSError:
         return False
 
 
-def _entries(folder: Path) -> list[Path]:
+def _entries(directory: Path) -> list[Path]:
     try:
-        return sorted(folder.iterdir())
+        return sorted(directory.iterdir())
     except OSError:
         return []

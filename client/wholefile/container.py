@@ -42,8 +42,8 @@ FILLED_MAX_BYTES = MIB
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 
-class Room(Protocol):
-    """What a container needs of its folder."""
+class Space(Protocol):
+    """What a container needs of its directory."""
 
     def open(self, path: str) -> File: ...
 
@@ -68,13 +68,13 @@ class Container:
     """One container. Only async methods wait."""
 
     __slots__ = (
-        *("_room", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
+        *("_space", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
         *("openings", "path", "size", "still", "verified", "version", "version_size", "when_gone"),
         "_watchers",
     )
 
-    def __init__(self, room: Room, inode: int, version: int, size: int, path: str) -> None:
-        self._room = room
+    def __init__(self, space: Space, inode: int, version: int, size: int, path: str) -> None:
+        self._space = space
         self.inode = inode
         self.version = version
         """The data version of the bytes, or of those from which they were changed; 0: of none."""
@@ -143,27 +143,27 @@ class Container:
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise
-            self._room.is_full(end - offset)
+            self._space.is_full(end - offset)
             file.write(offset, buffers)
-        self._room.takes(self.data.add(offset, end))
+        self._space.takes(self.data.add(offset, end))
         self.size = max(self.size, end)
 
     def write(self, offset: int, data: Buffer, now_ns: int) -> None:
         """An application writes. NO_SPACE."""
-        self._room.admit(self, len(data))
+        self._space.admit(self, len(data))
         self.put(offset, [data])
         self._change(now_ns)
 
     def truncate(self, size: int, now_ns: int) -> None:
         """An application changes the size."""
-        self._room.admit(self, 0)
+        self._space.admit(self, 0)
         self.resize(size)
         self._change(now_ns)
 
     def fill(self) -> None:
         """Small holes are zeros like others from now on."""
         if self.size - self.data.bytes <= FILLED_MAX_BYTES:
-            self._room.takes(self.data.add(0, self.size))
+            self._space.takes(self.data.add(0, self.size))
 
     def is_named_by(self, checksum: int) -> bool:
         """Whether the container can be found after a restart by a name with this checksum: a dense
@@ -187,7 +187,7 @@ class Container:
         before = self.data.bytes
         self.size = self.file_bytes()
         self.find_data(is_changed=True)
-        self._room.takes(self.data.bytes - before)
+        self._space.takes(self.data.bytes - before)
 
     def seek(self, offset: int, for_data: bool) -> int:
         """The offset of the next data, or of the next hole; NO_SUCH_POSITION."""
@@ -205,24 +205,24 @@ class Container:
             return
         if size < self.size:
             self._before_change(size, self.size)
-            self._room.takes(-self.data.remove(size, FOREVER))
+            self._space.takes(-self.data.remove(size, FOREVER))
         self._opened().truncate(size)
         self.size = size
 
     def zero(self, start: int, end: int, now_ns: int) -> None:
         """An application makes a hole in the file."""
-        self._room.admit(self, 0)
+        self._space.admit(self, 0)
         self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
             self._opened().write(begin, [bytes(stop - begin)])
-        self._room.takes(-self.data.remove(start, end))
+        self._space.takes(-self.data.remove(start, end))
         self._change(now_ns)
 
     def _change(self, now_ns: int) -> None:
         self.mtime_ns = now_ns
         if not self.changed:
             self.changed = True
-            self._room.differs(self)
+            self._space.differs(self)
 
     def merged(self, attributes: Attributes) -> Attributes:
         """The attributes that the file will have when this is published."""
@@ -244,12 +244,12 @@ class Container:
 
     def _opened(self) -> File:
         if self.file is None:
-            self.file = self._room.open(self.path)
+            self.file = self._space.open(self.path)
         return self.file
 
     def open_again(self) -> File:
         """Another descriptor, which the caller closes."""
-        return self._room.open(self.path)
+        return self._space.open(self.path)
 
     def descriptor(self) -> int:
         """The file descriptor."""

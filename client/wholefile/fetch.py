@@ -56,7 +56,7 @@ class Fetcher:
         self._transfers = transfers
         self._clock = core.clock
         self._attributes = core.metadata.attributes
-        self._promises = core.promises
+        self._leases = core.leases
         self._writer = core.writer
         self._local = core.local
         self._under_way: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
@@ -136,7 +136,7 @@ class Fetcher:
         """
         if self._local is not None:  # chunkservers are asked for long
             self._local.check_reachable(f"inode {file.inode}")
-        await self._promises.hold(file)  # the content of small files comes with the promise
+        await self._leases.hold(file)  # the content of small files comes with the promise
         newest = self._containers.newest(file.inode)
         if newest is not None and newest.version == file.version:
             return None
@@ -147,7 +147,7 @@ class Fetcher:
             with trio.move_on_after(HOLD_UP_MS / 1000 if holds else math.inf), _Held(file, holds):
                 checksum = await self._transfers.fetch(file, container, download.sums)
                 if not holds:  # else no client could change it, and one may be waiting
-                    await self._promises.hold(file)
+                    await self._leases.hold(file)
                 if file.version == container.version:
                     self._containers.settle(container, file.version, checksum)
                     self._containers.prefer(container)

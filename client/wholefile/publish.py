@@ -45,7 +45,7 @@ class Publisher:
         self._deferred_writes = core.deferred_writes
         self._appender = core.locks.appender
         self._local = core.local
-        self._promises = core.promises
+        self._leases = core.leases
         self._writer = core.writer
         self._clock = core.clock
         self._files = core.files
@@ -222,7 +222,7 @@ class Publisher:
         if reply is None:
             return False
         self.tails.forget(container)
-        self._metadata.absorb(reply.attributes, own=True, promised=True)
+        self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
         self._containers.prefer(container)
         return True
@@ -232,14 +232,14 @@ class Publisher:
         changed the file as well, and was the newest one before."""
         checksum = await self.tails.checksum(container)
         async with self._appender.stopped(file):
-            await self._promises.claim(file)
+            await self._leases.claim(file)
             is_alone = (file.version, file.size) == (container.version, tail.start)
             at = end = file.size
             try:
                 for start, stop in pieces([(tail.start, container.size)]):
                     piece = await exactly(container, start, stop)
-                    if not self._writer.has_room(len(piece)):
-                        await self._writer.wait_room(len(piece))
+                    if not self._writer.has_space(len(piece)):
+                        await self._writer.wait_space(len(piece))
                     file.write(end, piece, container.mtime_ns or self._clock.wall_ns())
                     self._writer.written(file, end)
                     end += len(piece)

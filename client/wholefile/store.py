@@ -1,6 +1,6 @@
 """The containers of one mount: which are kept, and which are found after a restart.
 
-    identity   text: the cluster of the containers; written last when a folder is initialized
+    identity   text: the cluster of the containers; written last when a directory is initialized
     c/         the containers, see `client/wholefile/container.py`
     aside/     changes that were synced and could not be published: for people to look at
     base/      what files had before they were changed without servers, see `ancestors.py`
@@ -37,15 +37,15 @@ COUNT_MAX = 131_072
 """The limit for containers that are neither open nor hoarded. Each takes about 1 KB of memory."""
 
 FORMAT = "TideFS cache 1"
-FOLDER, ASIDE, IDENTITY = "c", "aside", "identity"
-_NEW, _KEPT, _OPEN = f"{FOLDER}/new", f"{FOLDER}/kept", f"{FOLDER}/open"
+DIRECTORY, ASIDE, IDENTITY = "c", "aside", "identity"
+_NEW, _KEPT, _OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 
 _ASIDE_NAME = "inode-"
 
 FREE_BYTES = 16 * MIB
 """While no server answers, applications cannot fill the disk more than that: names and the log of
 changes need room, too. On a small disk it is 1/32."""
-ROOM_BYTES = 4 * MIB
+SPACE_BYTES = 4 * MIB
 SYNCED_AT_ONCE = 8
 SMALL_BYTES = 256 * KIB
 
@@ -113,7 +113,7 @@ class Containers:
         self._set_aside: list[str] = []
         """Files for people that may not be on stable storage."""
         self._is_renamed = False
-        """Whether names in the folder may not be on stable storage."""
+        """Whether names in the directory may not be on stable storage."""
         self._replaced: list[str] = []
         """Paths to remove once the log that made them needless is on stable storage."""
         self._named_later: dict[Container, None] = {}
@@ -143,7 +143,7 @@ class Containers:
 
     def is_full(self, new_bytes: int) -> None:
         if self.is_cut_off():  # what is deleted cannot be fetched again
-            self.make_room(new_bytes)
+            self.make_space(new_bytes)
         else:
             self.clear()
 
@@ -152,7 +152,7 @@ class Containers:
         while victim := self._idle.victim():
             self.drop(victim)
 
-    def make_room(self, new_bytes: int = ROOM_BYTES) -> bool:
+    def make_space(self, new_bytes: int = SPACE_BYTES) -> bool:
         """Delete so many bytes that are not needed, if there are any; whether there were."""
         end = self.bytes - new_bytes
         existed = self._idle.victim() is not None
@@ -161,11 +161,11 @@ class Containers:
         return existed or (self.ancestors is not None and self.ancestors.clear())
 
     @property
-    def may_make_room_later(self) -> bool:
+    def may_make_space_later(self) -> bool:
         """Whether files wait to be deleted until the log is on stable storage."""
         return bool(self._replaced)
 
-    async def make_room_later(self) -> bool:
+    async def make_space_later(self) -> bool:
         """Delete them; whether there were any. As ext4 commits its journal when it is full."""
         if not self._replaced:
             return False
@@ -217,7 +217,7 @@ class Containers:
             if left_bytes >= 0:
                 self._unwatched_bytes = min(left_bytes // 2, FREE_BYTES)
                 return
-            if not self.make_room(-left_bytes):
+            if not self.make_space(-left_bytes):
                 raise TideError(
                     Code.NO_SPACE,
                     "the disk of the cache folder is full, and no server can take what is written",
@@ -405,7 +405,7 @@ class Containers:
     def _name_whole(self, container: Container, checksum: int) -> None:
         self._number += 1
         parts = container.inode, container.version, container.size, checksum, self._number
-        self._rename(container, _path(f"{FOLDER}/", parts))
+        self._rename(container, _path(f"{DIRECTORY}/", parts))
 
     def settle_unsent(self, container: Container, version: int, checksum: int) -> None:
         """A container has the bytes that the servers will have at ``version`` when the modification
@@ -438,7 +438,7 @@ class Containers:
         if not was_synced(container):
             container.kept = False
             self.protect(container, synced=True)
-            await self._disk.sync_folder(FOLDER)
+            await self._disk.sync_directory(DIRECTORY)
 
     async def keep_open(self) -> None:
         """Do so, once, with everything that is being written without servers, while it is written.
@@ -457,7 +457,7 @@ class Containers:
                 container.kept = False
                 self.protect(container, synced=True)
         if unsynced:
-            await self._disk.sync_folder(FOLDER)
+            await self._disk.sync_directory(DIRECTORY)
 
     def protect(self, container: Container, *, synced: bool = False) -> None:
         """Name it so that it is found after the end of this process. ``synced``: the name says that
@@ -507,7 +507,7 @@ class Containers:
             container.when_gone(container)
 
     def set_aside(self, container: Container) -> str:
-        """Keep a container only for people to look at; its new path in the folder."""
+        """Keep a container only for people to look at; its new path in the directory."""
         self._detach(container)
         path = _free_aside(self._disk, container.inode)
         self._rename(container, path)
@@ -627,19 +627,19 @@ class Containers:
                     await file.sync()
                 finally:
                     file.close()
-        for folder in (ASIDE, ""):  # it may be new
-            await self._disk.sync_folder(folder)
+        for directory in (ASIDE, ""):  # it may be new
+            await self._disk.sync_directory(directory)
         del self._set_aside[: len(paths)]
 
     async def _sync_names(self) -> None:
         try:
-            await self._disk.sync_folder(FOLDER)
+            await self._disk.sync_directory(DIRECTORY)
         except TideError:
             self._is_renamed = True
             raise
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
-        """Where the bytes are that a file had, in the folder of the cache; empty: nowhere."""
+        """Where the bytes are that a file had, in the directory of the cache; empty: nowhere."""
         if self.ancestors is None:
             return ""
         version = before.data_version
@@ -675,7 +675,7 @@ class Containers:
         finally:
             self.leave(container)
 
-    # --- the folder
+    # --- the directory
 
     def _rename(self, container: Container, path: str) -> None:
         if container.file is None and container.path.startswith(_NEW):
@@ -695,8 +695,8 @@ class Containers:
 
     def find_all(self) -> None:
         """Find the containers of an earlier mount."""
-        for name in self._disk.names(FOLDER):
-            container = self._found(f"{FOLDER}/{name}")
+        for name in self._disk.names(DIRECTORY):
+            container = self._found(f"{DIRECTORY}/{name}")
             if container is None:
                 continue
             self.bytes += container.data.bytes
@@ -737,15 +737,15 @@ class Containers:
 
 
 def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
-    """All complete containers in the folder, by inode and data version, to look at them."""
+    """All complete containers in the directory, by inode and data version, to look at them."""
     found = {}
-    room = Containers(disk, 0)
-    for name in disk.names(FOLDER) if disk.exists(FOLDER) else ():
-        path = f"{FOLDER}/{name}"
+    space = Containers(disk, 0)
+    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
+        path = f"{DIRECTORY}/{name}"
         parts = _parts(path)
         if len(parts) == len(Whole._fields):
             inode, version, size, checksum, _ = parts
-            container = Container(room, inode, version, size, path)
+            container = Container(space, inode, version, size, path)
             container.checksum = checksum
             container.find_data()
             found[inode, version] = container
@@ -790,7 +790,7 @@ def _path(start: str, parts: Iterable[int]) -> str:
 
 def _parts(path: str) -> list[int]:
     """The numbers in a path; none if ``_path`` has not made it."""
-    text = path.removeprefix(f"{_KEPT}.").removeprefix(f"{_OPEN}.").removeprefix(f"{FOLDER}/")
+    text = path.removeprefix(f"{_KEPT}.").removeprefix(f"{_OPEN}.").removeprefix(f"{DIRECTORY}/")
     try:
         return [int(part, 16) for part in text.split(".")]
     except ValueError:
@@ -806,7 +806,7 @@ def _size(disk: Disk, path: str) -> int:
 
 
 def _free_aside(disk: Disk, inode: int) -> str:
-    disk.make_folder(ASIDE)
+    disk.make_directory(ASIDE)
     paths = (f"{ASIDE}/{_ASIDE_NAME}{inode}.{number}" for number in count(1))
     return next(path for path in paths if not disk.exists(path))
 
@@ -819,7 +819,7 @@ async def open_containers(
     ancestors: Ancestors | None = None,
     hoard: Hoarded = NO_HOARD,
 ) -> Containers:
-    """The containers in the folder, if they are of this cluster; otherwise the folder is
+    """The containers in the directory, if they are of this cluster; otherwise the directory is
     initialized."""
     identity = f"{FORMAT}\n{cluster}\n".encode()
     if await _read(disk, IDENTITY) != identity:
@@ -830,26 +830,26 @@ async def open_containers(
 
 
 async def cluster_of(disk: Disk) -> str:
-    """The id of the cluster whose files are in the folder; empty: of none."""
+    """The id of the cluster whose files are in the directory; empty: of none."""
     lines = (await _read(disk, IDENTITY)).decode(errors="replace").splitlines()
     return lines[1] if len(lines) == 2 and lines[0] == FORMAT else ""
 
 
 async def _begin(disk: Disk, identity: Buffer) -> None:
-    """Initialize a folder that is new, damaged, or of another cluster. Bytes in it that no server
-    has are set aside."""
-    for name in disk.names(FOLDER) if disk.exists(FOLDER) else ():
-        path = f"{FOLDER}/{name}"
+    """Initialize a directory that is new, damaged, or of another cluster. Bytes in it that no
+    server has are set aside."""
+    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
+        path = f"{DIRECTORY}/{name}"
         parts = _parts(path)
         is_changed = path.startswith((_KEPT, _OPEN))
         if parts and (is_changed or (len(parts) > 1 and parts[1] > LOCAL_VERSIONS)):
             aside = _free_aside(disk, parts[0])
             disk.rename(path, aside)
             log.warning("what was written to a file of another cluster is kept as %s", aside)
-    for path in (IDENTITY, FOLDER):
+    for path in (IDENTITY, DIRECTORY):
         if disk.exists(path):
             disk.remove(path)
-    disk.make_folder(FOLDER)
+    disk.make_directory(DIRECTORY)
     await replace_file(disk, IDENTITY, [identity])
 
 

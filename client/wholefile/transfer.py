@@ -222,8 +222,8 @@ class Transfers:
                 overwrites and overwrites.intersects(start, end)
             ):
                 continue
-            if not self._writer.has_room(end - start):
-                await self._writer.wait_room(end - start)
+            if not self._writer.has_space(end - start):
+                await self._writer.wait_space(end - start)
             source.write(start, piece, self._backend.clock.wall_ns())
             self._writer.written(source, start)
         return total % CHECKSUM_END

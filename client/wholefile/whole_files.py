@@ -6,7 +6,7 @@ written, all at once. Processes of one mount share the container of a version, a
 writes at once. A later open(2) that finds another version gets another container, so an open file
 never changes under its readers.
 
-The promise of the metaservers (`client/vfs/promises.py`) is AFS's callback: while it lasts, a
+The promise of the metaservers (`client/vfs/leases.py`) is AFS's callback: while it lasts, a
 container of the promised version is opened without a request.
 
 Files that are opened with O_APPEND have no container: their bytes go behind those of other clients,
@@ -77,7 +77,7 @@ class WholeFiles:
         self._attributes = core.metadata.attributes
         self._open_files = core.open_files
         self._privileges = core.privileges
-        self._promises = core.promises
+        self._leases = core.leases
         self._reintegrator = core.reintegrator
         self._local = core.local
 
@@ -322,7 +322,7 @@ class WholeFiles:
         try:
             return self._write_session(opened, offset, data, append=append)
         except TideError as error:
-            if error.code is not Code.NO_SPACE or not self._containers.may_make_room_later:
+            if error.code is not Code.NO_SPACE or not self._containers.may_make_space_later:
                 raise
         return self._write_when_free(opened, offset, data, append=append)
 
@@ -350,7 +350,7 @@ class WholeFiles:
             try:
                 written = self._write_session(opened, offset, data, append=append)
             except TideError as error:
-                if error.code is not Code.NO_SPACE or not await self._containers.make_room_later():
+                if error.code is not Code.NO_SPACE or not await self._containers.make_space_later():
                     raise
                 written = self._write_session(opened, offset, data, append=append)
         return await settled(written)
@@ -610,7 +610,7 @@ class WholeFiles:
 
     def start(self, nursery: trio.Nursery) -> None:
         """Renew promises, publish what an earlier mount has left, and name containers."""
-        self._promises.confirm_in(nursery)
+        self._leases.confirm_in(nursery)
         if self._local is not None:
             nursery.start_soon(self._send_tails_forever)
         self._recovery.start(nursery)

@@ -6,7 +6,7 @@ from pathlib import Path
 import trio
 
 from ...fs.access.identity_files import IdentityFiles
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import OWNER
 from ...fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
@@ -77,8 +77,8 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
             behind = [one for one in found.holders if not one.is_current]
             running |= {one.key for one in found.holders if one.is_current}
             is_due = any(one.key in running or not force for one in behind)
-            patience_s = LAST_REPORTS_S if is_due else QUIET_S
-            if is_over and (not behind or waiting.elapsed_s() >= patience_s):
+            timeout_s = LAST_REPORTS_S if is_due else QUIET_S
+            if is_over and (not behind or waiting.elapsed_s() >= timeout_s):
                 return found
             await waiting.pause(behind)
 
@@ -141,7 +141,7 @@ def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]
 def _owner_key(target: Target) -> bytes:
     directory = target.way.identity
     if directory is None:
-        found = filter(None, map(Keyring(own_folder()).find, target.addresses))
+        found = filter(None, map(Keyring(own_directory()).find, target.addresses))
         directory = next((Path(one.certificate).parent for one in found), None)
     if directory is None or not directory.exists():
         return b""

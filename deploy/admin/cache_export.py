@@ -30,18 +30,18 @@ NS_PER_S = 10**9
 class Export:
     """One export. ``problems``: what is missing from it, and why."""
 
-    def __init__(self, folder: Path, destination: Path, report: Callable[[str], None]) -> None:
+    def __init__(self, directory: Path, destination: Path, report: Callable[[str], None]) -> None:
         """``report`` is called before each file."""
         self.files = 0
         self.size_bytes = 0
         self.problems: list[str] = []
-        self._contents = CacheContents(folder)
+        self._contents = CacheContents(directory)
         self._numbers = Numbers(self._contents.journal.tree.kv)
         self._directory = ExportDirectory(destination)
         self._report = report
         self._lines: list[str] = []
         self._done: set[UnsentFile] = set()
-        volumes = remembered_in(folder).volumes
+        volumes = remembered_in(directory).volumes
         roots = {one.root: (os.fsencode(name),) for name, one in volumes.items()}
         self._tops: dict[int, tuple[bytes, ...]] = {
             **(roots if len(roots) > 1 else dict.fromkeys(roots, ())),
@@ -63,7 +63,7 @@ class Export:
             "Unsent changes, oldest first": changes,
             "Unresolved conflicts and refused changes": conflicts,
         }
-        lines = [f"Unsent work in {self._contents.folder}"]
+        lines = [f"Unsent work in {self._contents.directory}"]
         for heading, rows in sections.items():
             lines += ["", f"{heading}:", *(f"  {row}" for row in rows)] if rows else []
         with self._directory.new_file([LIST]) as (file, _):
@@ -85,7 +85,7 @@ class Export:
         for _ in range(READINGS_MAX - 1):
             if not missing:
                 break
-            self._contents = again = CacheContents(first.folder)
+            self._contents = again = CacheContents(first.directory)
             files = [one for one in again.files if one.inode in missing and one not in self._done]
             missing = {*missing.intersection(again.missing), *self._copy(files)}
         self.problems += self._contents.problems
@@ -123,7 +123,7 @@ class Export:
             if file.source:
                 flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
                 try:
-                    source = os.open(self._contents.folder / file.source, flags)
+                    source = os.open(self._contents.directory / file.source, flags)
                 except FileNotFoundError:
                     return False
                 stack.callback(os.close, source)

@@ -26,7 +26,7 @@ from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster import chunkserver_slots
 from ..local_cluster.cluster import Cluster
-from ..local_cluster.folder import locked
+from ..local_cluster.cluster_directory import locked
 from ..local_cluster.processes import elapsed_ms, now_ns
 from .chunkserver_view import ask, find, name_of, watch
 from .own_servers import allow
@@ -39,14 +39,14 @@ NOTICED_MS = 20_000
 
 
 def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) -> list[str]:
-    """Create and start new chunkservers in the folder of a cluster."""
+    """Create and start new chunkservers in the directory of a cluster."""
     try:
         check_labels(labels)
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     chunkserver_slots.check_number(cluster, number)
     _check_separates(ask(target, ListChunkservers()), labels)
-    with locked(cluster.folder, say):
+    with locked(cluster.directory, say):
         cluster = target.reopen()
         chunkserver_slots.check_number(cluster, number)
         new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
@@ -160,7 +160,7 @@ def remove(target: Target, words: Sequence[str]) -> list[str]:
     if target.cluster is None:
         ask(target, ForgetChunkservers(servers))
         return [f"{name} is forgotten" for name in names]
-    with locked(target.cluster.folder, say):
+    with locked(target.cluster.directory, say):
         cluster = target.reopen()
         here = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
         cluster.stop(say, kill=True, only=[one.name for one in here])

@@ -1,4 +1,4 @@
-"""The chunkservers as the leader sees them, by their names in the folder of a cluster."""
+"""The chunkservers as the leader sees them, by their names in the directory of a cluster."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
@@ -83,7 +83,7 @@ def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
 
 
 def reports(target: Target) -> list[ChunkserverReport]:
-    """All chunkservers, those in the folder first."""
+    """All chunkservers, those in the directory first."""
     target.learn_servers(ask(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found = [

@@ -15,7 +15,7 @@ from ...fs.messages.mount import ConnectionStatus
 from ..exits import Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import is_fenced, is_lost
+from ..local_cluster.data_directories import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
 from .group_view import JOINING, LEADER, REMOVED, START_OTHERS, GroupView, full_disk
@@ -222,7 +222,7 @@ def add_local(
     users: list[MountRef],
     view: GroupView,
 ) -> None:
-    """Add members that only the folder knows, and the reasons why members do not work."""
+    """Add members that only the directory knows, and the reasons why members do not work."""
     report.cluster = cluster.file.cluster
     report.replicas = report.replicas or cluster.file.replicas
     report.mounts = [_mount_report(ref) for ref in users]
@@ -255,7 +255,7 @@ def add_local(
         cluster.check_address()
     except Failure as failure:
         report.add(from_sentence("ADDRESS_MISSING", WARNING, failure.message))
-    for alert in crash_loops(cluster.folder):
+    for alert in crash_loops(cluster.directory):
         report.add(alert)
     report.rename(lambda text: with_names(cluster, text))
 
@@ -286,20 +286,21 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
         return None
     if member.server in (*group.voters, *group.voters_before, *group.learners):
         return None
-    if member.server in group.removed and not is_fenced(cluster.member_folder(member)):
+    if member.server in group.removed and not is_fenced(cluster.member_directory(member)):
         cause = f"{member.name} was removed from the group, or replaced"
-        remedy = f"`tidefs cluster remove {cluster.folder} {member.name}` retires it"
+        remedy = f"`tidefs cluster remove {cluster.directory} {member.name}` retires it"
         return Alert("METASERVER_REMOVED", WARNING, cause, remedy)
     if seen is None or seen.status is None or seen.status.role != JOINING:
         return None
     if member.joining:
         return from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member))
-    remedy = f"`tidefs cluster replace {cluster.folder} {member.name}` replaces the lost one"
+    remedy = f"`tidefs cluster replace {cluster.directory} {member.name}` replaces the lost one"
     if not member.replaces:
         where = cluster.addresses(member)[-1].removeprefix("tcp:")
         remedy = (
-            f"add two at once with `tidefs cluster add {cluster.folder} --address {where} --address"
-            f" OTHER:PORT`, or replace a member with `tidefs cluster replace {cluster.folder} HOST`"
+            f"add two at once with `tidefs cluster add {cluster.directory} --address {where}"
+            " --address OTHER:PORT`, or replace a member with `tidefs cluster replace"
+            f" {cluster.directory} HOST`"
         )
     return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
@@ -309,18 +310,21 @@ def _judge(report: Report, cluster: Cluster, member: Member, server: ServerRepor
     severity = NOTICE if server.id in report.in_maintenance else WARNING
     if not server.pid:
         server.state = "down"
-        if member.role == METASERVER and is_lost(cluster.member_folder(member)):
+        if member.role == METASERVER and is_lost(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
-        elif is_fenced(cluster.member_folder(member)):
+        elif is_fenced(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
         else:
-            cause, remedy = f"{server.name} does not run", f"`tidefs up {cluster.folder}` starts it"
+            cause, remedy = (
+                f"{server.name} does not run",
+                f"`tidefs up {cluster.directory}` starts it",
+            )
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
     elif server.state == "down":
         server.state = "unreachable"
     if server.state == "unreachable" and report.reachable:
         cause = f"{server.name} runs (pid {server.pid}), but the leader does not hear from it"
-        remedy = f"see {cluster.folder_of(server.name)}/log"
+        remedy = f"see {cluster.directory_of(server.name)}/log"
         report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
     if member.joining:
         report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))

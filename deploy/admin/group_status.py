@@ -9,7 +9,7 @@ from ...fs.errors import TideError
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import GetStatus
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import is_fenced, is_lost
+from ..local_cluster.data_directories import is_fenced, is_lost
 from .cluster_report import membership_alert
 from .group_view import (
     JOINING,
@@ -134,7 +134,7 @@ def group_report(
 
 
 def _in_order(target: Target, view: GroupView) -> list[MemberView]:
-    """The members with a name first, in the order of the folder."""
+    """The members with a name first, in the order of the directory."""
     order = list(target.names())
     return sorted(
         view.members,
@@ -189,7 +189,7 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
 
 
 def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]:
-    """Problems that the folder of the cluster shows."""
+    """Problems that the directory of the cluster shows."""
     local = target.cluster
     member: Member | None = None
     if local is not None:
@@ -201,15 +201,17 @@ def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]
         return [alert.sentence() if alert else local.joining_message(member)]
     if one.status is not None:
         return []
-    if is_lost(folder := local.member_folder(member)) or is_fenced(folder):
-        return [local.fenced_message(member) if is_fenced(folder) else local.loss_message(member)]
+    if is_lost(directory := local.member_directory(member)) or is_fenced(directory):
+        return [
+            local.fenced_message(member) if is_fenced(directory) else local.loss_message(member)
+        ]
     if pid := local.running().get(member.name):
-        log = local.folder_of(member.name) / "log"
+        log = local.directory_of(member.name) / "log"
         return [
             f"{member.name} runs (pid {pid}), but does not answer ({one.why}): see {log}; if it"
-            f" hangs, kill it, and start it again with `tidefs up {local.folder}`"
+            f" hangs, kill it, and start it again with `tidefs up {local.directory}`"
         ]
-    return [f"{member.name} does not answer ({one.why}): `tidefs up {local.folder}` starts it"]
+    return [f"{member.name} does not answer ({one.why}): `tidefs up {local.directory}` starts it"]
 
 
 def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:

@@ -118,7 +118,7 @@ class GroupObserver:
         *,
         leader_only: bool = False,
     ) -> None:
-        """``known`` members are in the folder of a cluster; ``addresses`` may be of any member.
+        """``known`` members are in the directory of a cluster; ``addresses`` may be of any member.
 
         ``remembered`` addresses may be out of date: they are asked only if no leader is found
         without them. ``leader_only``: a view need not have the other members, so that a silent one
@@ -202,14 +202,14 @@ class GroupObserver:
         if self._leader_only and status.role == LEADER:
             asking.cancel()
 
-    async def wait_leader(self, patience_ms: int = LEADER_TIMEOUT_MS) -> GroupView:
+    async def wait_leader(self, timeout_ms: int = LEADER_TIMEOUT_MS) -> GroupView:
         """Wait for a leader. NOT_LEADER has the reason when there is none in time."""
         began = trio.current_time()
         while True:
             view = await self.observe()
             if view.leader is not None:
                 return view
-            if view.refuses() or trio.current_time() - began >= patience_ms / 1000:
+            if view.refuses() or trio.current_time() - began >= timeout_ms / 1000:
                 raise no_leader_error(view)
             await trio.sleep(POLL_MS / 1000)
 
@@ -228,7 +228,7 @@ class GroupObserver:
         ``timeout_ms``.
         """
         with trio.move_on_after(timeout_ms / 1000):
-            patience = _RetryTimer(say)
+            timeout = _RetryTimer(say)
             while True:
                 view = await self.wait_leader()
                 leader = view.leader
@@ -238,7 +238,7 @@ class GroupObserver:
                 except TideError as error:
                     if error.code not in RETRYABLE:
                         raise
-                    patience.tried(error)
+                    timeout.tried(error)
                 await trio.sleep(VIEW_INTERVAL_MS / 1000)
         raise TideError(Code.TIMED_OUT, f"not done within {timeout_ms // 1000} s")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from ...chunkserver.config import ChunkserverConfig
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.access.identity_files import CERTIFICATE, KEY, PINS, IdentityFiles
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER, Enrolled
 from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
@@ -23,8 +23,8 @@ _KINDS: dict[str, type[ServerConfig]] = {
 }
 
 
-def issue_identities(folder: Path, paths: Sequence[str]) -> dict[str, Path]:
-    """Make a folder for the server of each file, below ``folder``; these, by file."""
+def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
+    """Make a directory for the server of each file, below ``directory``; these, by file."""
     configs = {path: _load(path) for path in paths}
     cluster, *others = sorted({config.cluster for config in configs.values()})
     if others:
@@ -33,30 +33,30 @@ def issue_identities(folder: Path, paths: Sequence[str]) -> dict[str, Path]:
         )
     addresses = sorted({one for config in configs.values() for one in _metaservers(config)})
     try:
-        access.make_authority(folder, cluster)
-        _check_not_replaced(folder, cluster)
-        certificate, key = _issue(folder, Speaker(cluster, CLIENT, OWNER))
-        authority = access.authority(folder).encode()
-        Keyring(own_folder()).keep(Enrolled(cluster, certificate), key, authority, addresses)
-        return {path: _identify(folder, config) for path, config in configs.items()}
+        access.make_authority(directory, cluster)
+        _check_not_replaced(directory, cluster)
+        certificate, key = _issue(directory, Speaker(cluster, CLIENT, OWNER))
+        authority = access.authority(directory).encode()
+        Keyring(own_directory()).keep(Enrolled(cluster, certificate), key, authority, addresses)
+        return {path: _identify(directory, config) for path, config in configs.items()}
     except OSError as error:
         raise Failure(
             Exit.LACKING, f"{error.filename}: {error.strerror}; choose a folder that you can write"
         ) from None
 
 
-def _check_not_replaced(folder: Path, cluster: str) -> None:
-    """Failure: this user's identity has taken part in replacing the authority in ``folder``."""
-    own = own_folder() / cluster
+def _check_not_replaced(directory: Path, cluster: str) -> None:
+    """Failure: this user's identity has taken part in replacing the authority in ``directory``."""
+    own = own_directory() / cluster
     if not (own / PINS).exists():
         return
     trusted = IdentityFiles(own, own).read()
-    if trusted.pins or trusted.authorities != [access.authority(folder).encode()]:
+    if trusted.pins or trusted.authorities != [access.authority(directory).encode()]:
         raise Failure(
             Exit.WRONG,
-            f"the authority in {folder} was replaced, or is being replaced: afterwards, copy"
+            f"the authority in {directory} was replaced, or is being replaced: afterwards, copy"
             f" {AUTHORITY} and {AUTHORITY_KEY} from the identity directory of a metaserver to"
-            f" {folder / access.ACCESS}",
+            f" {directory / access.ACCESS}",
         )
 
 
@@ -76,20 +76,20 @@ def _metaservers(config: ServerConfig) -> list[str]:
     return [*config.listen, *(one for member in config.members for one in member.addresses)]
 
 
-def _identify(folder: Path, config: ServerConfig) -> Path:
+def _identify(directory: Path, config: ServerConfig) -> Path:
     role = METASERVER if isinstance(config, MetaserverConfig) else CHUNKSERVER
-    certificate, key = _issue(folder, Speaker(config.cluster, role, config.server))
+    certificate, key = _issue(directory, Speaker(config.cluster, role, config.server))
     shared = [AUTHORITY, AUTHORITY_KEY] if role == METASERVER else [AUTHORITY]
-    files = [(name, (folder / access.ACCESS / name).read_bytes()) for name in shared]
-    own = folder / f"{role}-{config.server}"
+    files = [(name, (directory / access.ACCESS / name).read_bytes()) for name in shared]
+    own = directory / f"{role}-{config.server}"
     access.write_secrets(own, [*files, (KEY, key), (CERTIFICATE, certificate)])
     return own
 
 
-def _issue(folder: Path, speaker: Speaker) -> tuple[bytes, bytes]:
-    made = access.issued(folder, speaker)
+def _issue(directory: Path, speaker: Speaker) -> tuple[bytes, bytes]:
+    made = access.issued(directory, speaker)
     if made is None:
         raise Failure(
-            Exit.LACKING, f"{folder} lacks the authority's key: use the folder where it was made"
+            Exit.LACKING, f"{directory} lacks the authority's key: use the folder where it was made"
         )
     return made

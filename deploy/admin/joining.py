@@ -8,14 +8,14 @@ from pathlib import Path
 
 import trio
 
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.access.tokens import Token, enrol, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
 from ...fs.messages.hello import METASERVER
 from ..console import say
 from ..exits import Exit, Failure, failure_of
-from ..local_cluster import access, data_folders
+from ..local_cluster import access, data_directories
 from ..local_cluster.cluster import Cluster, free_ports
 from ..local_cluster.cluster_file import compose_joined, write
 from .sources import Source, unwrapped
@@ -37,20 +37,22 @@ def split_token(text: str) -> tuple[Token | None, str]:
 
 def join(token: Token, source: Source) -> None:
     """Use a token: from then on this user has access to the cluster."""
-    if source.folder is not None:
+    if source.directory is not None:
         raise Failure(
-            Exit.USAGE, f"{source.folder} is a folder, which needs no token: leave it out"
+            Exit.USAGE, f"{source.directory} is a folder, which needs no token: leave it out"
         )
-    folder = own_folder()
-    _enrol(source.addresses, token, folder)
-    say(f"this machine has access now; what proves it is in {folder}")
+    directory = own_directory()
+    _enrol(source.addresses, token, directory)
+    say(f"this machine has access now; what proves it is in {directory}")
 
 
-def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str) -> Cluster:
-    """Use a token for servers: a new, empty ``folder`` gets what they need. They are not started.
+def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:
+    """Use a token for servers: a new, empty ``directory`` gets what they need. They are not
+    started.
 
-    ``host``: the address of this machine for others; empty: that by which it reaches them."""
-    enrolled = _enrol(addresses, token, folder / access.ACCESS)
+    ``host``: the address of this machine for others; empty: that by which it reaches them.
+    """
+    enrolled = _enrol(addresses, token, directory / access.ACCESS)
     if not enrolled.servers:
         raise Failure(
             Exit.USAGE, "this token is for `tidefs mount`; `tidefs invite` gives one for servers"
@@ -62,16 +64,16 @@ def join_servers(token: Token, addresses: Sequence[str], folder: Path, host: str
         host or _own_address(addresses[0]),
         list(addresses),
     )
-    access.take_over(folder, enrolled.cluster)
+    access.take_over(directory, enrolled.cluster)
     metaservers = file.of(METASERVER)
-    data_folders.format_joining(folder, enrolled.cluster, metaservers)
-    write(folder, file)
-    return Cluster(folder, file)
+    data_directories.format_joining(directory, enrolled.cluster, metaservers)
+    write(directory, file)
+    return Cluster(directory, file)
 
 
-def _enrol(addresses: Sequence[str], token: Token, folder: Path) -> Enrolled:
+def _enrol(addresses: Sequence[str], token: Token, directory: Path) -> Enrolled:
     try:
-        return trio.run(enrol, access.real_ports(), addresses, token, Keyring(folder))
+        return trio.run(enrol, access.real_ports(), addresses, token, Keyring(directory))
     except TideError as error:
         raise failure_of(error) from None
 

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.access.tokens import SECRET_BYTES, new_token
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access, AddAccess, ListAccess
@@ -33,11 +33,13 @@ LOST_AFTER_MS = 2_000
 
 
 def ask(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
-    """Ask the leader. Servers in a folder that do not run are started for that, unless there are
+    """Ask the leader. Servers in a directory that do not run are started for that, unless there are
     metaservers on other machines."""
     cluster = target.cluster
     running = (
-        nullcontext() if cluster is None or cluster.has_remote() else started(cluster.folder, say)
+        nullcontext()
+        if cluster is None or cluster.has_remote()
+        else started(cluster.directory, say)
     )
     with running, owner_rights():
         return in_session(target, work)
@@ -60,8 +62,8 @@ def owner_rights() -> Iterator[None]:
 def authority_of(target: Target) -> str:
     """The certificate of the cluster's authority; empty: this user knows of none."""
     if target.cluster is not None:
-        return files.authority(target.cluster.folder) if target.cluster.file.secured else ""
-    own = filter(None, map(Keyring(own_folder()).find, target.addresses))
+        return files.authority(target.cluster.directory) if target.cluster.file.secured else ""
+    own = filter(None, map(Keyring(own_directory()).find, target.addresses))
     return next((one.authority for one in own), "")
 
 

@@ -1,6 +1,6 @@
 """Adding, removing and replacing metaservers, and changing the leader, while the cluster is in use.
 
-The log of the group decides who is a member. The steps before and after that decision (folders,
+The log of the group decides who is a member. The steps before and after that decision (directories,
 processes, ``cluster.toml``) may be interrupted; then repeating the command completes them. All
 arguments are checked before anything is created, and again by the leader.
 
@@ -18,10 +18,10 @@ from ...fs.messages.places import ServerPlace
 from ...fs.messages.raft import Configuration
 from ..console import count, say
 from ..exits import Exit, Failure
-from ..local_cluster import data_folders, member_slots
+from ..local_cluster import data_directories, member_slots
 from ..local_cluster.cluster import Cluster
+from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.mount_refs import keep_running
 from ..local_cluster.processes import pids_serving, serves, stop_processes
 from .group_view import GroupView
@@ -41,13 +41,13 @@ from .target import Target
 
 
 def add_here(target: Target, cluster: Cluster, number: int, timeout_ms: int) -> list[str]:
-    """Start ``number`` new metaservers in the folder of the cluster, and add them to the group.
+    """Start ``number`` new metaservers in the directory of the cluster, and add them to the group.
 
     If an earlier addition was interrupted, complete that one instead.
     """
-    with locked(cluster.folder, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
-        with locked(cluster.folder, say):
+        with locked(cluster.directory, say):
             cluster = target.reopen()
             new = [member for member in cluster.file.of(METASERVER) if member.joining]
             if new:
@@ -58,13 +58,13 @@ def add_here(target: Target, cluster: Cluster, number: int, timeout_ms: int) -> 
             _start(cluster, new)
         leave = current_members(now, [old for one in new for old in one.replaces])
         change_members(target, [cluster.place(one) for one in new], leave, timeout_ms)
-        with locked(cluster.folder, say):
+        with locked(cluster.directory, say):
             member_slots.confirm_members(target.reopen(), [one.server for one in new])
     return [_joined([one.name for one in new]), _size(target)]
 
 
 def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> list[str]:
-    """Add metaservers that run elsewhere, in folders that were formatted with --join."""
+    """Add metaservers that run elsewhere, in directories that were formatted with --join."""
     view = wait_leader(target)
     now = configuration_of(view)
     places = places_of(target, view, addresses)
@@ -79,21 +79,21 @@ def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> li
 def prepare(target: Target, cluster: Cluster) -> list[str]:
     """Start a metaserver that waits to join the group. Former members in the directory are set
     aside."""
-    with locked(cluster.folder, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
-        with locked(cluster.folder, say):
+        with locked(cluster.directory, say):
             cluster = target.reopen()
             if not cluster.file.address:
                 raise Failure(
                     Exit.USAGE,
-                    f"{cluster.folder} has no address for other machines: `tidefs cluster add"
-                    f" {cluster.folder}` adds metaservers on this one",
+                    f"{cluster.directory} has no address for other machines: `tidefs cluster add"
+                    f" {cluster.directory}` adds metaservers on this one",
                 )
             kept = member_slots.remove_members(cluster, now.removed, say)
             new = _waiting(cluster, now)
             if new is None:
                 (new,) = member_slots.add_members(cluster, 1, partial(allow, target), joining=False)
-            keep_running(cluster.folder)
+            keep_running(cluster.directory)
             _start(cluster, [new])
     done = [f"the old directory of {name} is kept as {path}" for name, path in kept.items() if path]
     return [*done, how_to_add(cluster, new)]
@@ -104,29 +104,30 @@ def how_to_add(cluster: Cluster, member: Member) -> str:
     if member.replaces:
         return (
             "its metaserver waits to replace the lost one:"
-            f"\n  tidefs cluster replace {cluster.folder} {member.name}"
+            f"\n  tidefs cluster replace {cluster.directory} {member.name}"
         )
     where = f"{cluster.file.address}:{member.port}"
     return (
         "its metaserver waits to become a member. Their number must be odd, so add two at once:"
-        f"\n  tidefs cluster add {cluster.folder} --address {where} --address OTHER:PORT"
-        f"\nor let it replace a member:\n  tidefs cluster replace {cluster.folder} HOST"
+        f"\n  tidefs cluster add {cluster.directory} --address {where} --address OTHER:PORT"
+        f"\nor let it replace a member:\n  tidefs cluster replace {cluster.directory} HOST"
     )
 
 
 def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
     """Remove these metaservers from the group.
 
-    Those in the folder of the cluster are stopped, and their folders are kept under another name.
+    Those in the directory of the cluster are stopped, and their directories are kept under another
+    name.
     """
     if target.cluster is None:
         done = [_has_left(target, one) for one in _leave(target, words, timeout_ms)]
         return [*done, _size(target)]
-    folder = target.cluster.folder
-    with locked(folder, say, MEMBERS_LOCK_FILE):
+    directory = target.cluster.directory
+    with locked(directory, say, MEMBERS_LOCK_FILE):
         leaving = _leave(target, words, timeout_ms)
         elsewhere = [one for one in leaving if one not in target.names()]
-        with locked(folder, say):
+        with locked(directory, say):
             kept = member_slots.remove_members(target.reopen(), leaving, say)
     done = [
         f"{name} is no longer a member" + (f"; its folder is kept as {path}" if path else "")
@@ -139,10 +140,10 @@ def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
 def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -> list[str]:
     """Start a new metaserver with the name of a lost one, and make it a member in its place."""
     done: list[str] = []
-    with locked(cluster.folder, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
         view = wait_leader(target)
         now = configuration_of(view)
-        with locked(cluster.folder, say):
+        with locked(cluster.directory, say):
             cluster = target.reopen()
             old = target.find(word, [*now.voters, *now.learners])
             new = _successor(cluster, old, word, now)
@@ -150,7 +151,7 @@ def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -
                 check_removal(target, view, [old], replaced=True)
                 new = member_slots.let_replace(cluster, new, old)
                 done = [f"{new.name} replaces {target.name_of(old)}"]
-            elif new.replaces and not data_folders.is_lost(cluster.member_folder(new)):
+            elif new.replaces and not data_directories.is_lost(cluster.member_directory(new)):
                 # `tidefs join` also creates a metaserver that is to replace another one.
                 begun = "the" if cluster.file.elsewhere else "an interrupted"
                 say(f"completing {begun} replacement: {new.name}")
@@ -159,7 +160,7 @@ def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -
                 new, done = _make_instead(target, cluster, new, view)
             _start(cluster, [new])
         change_members(target, [cluster.place(new)], current_members(now, new.replaces), timeout_ms)
-        with locked(cluster.folder, say):
+        with locked(cluster.directory, say):
             member_slots.confirm_members(target.reopen(), [new.server])
     names, own_host = target.servers(METASERVER), cluster.place(new).host
     elsewhere = [one for one in new.replaces if names.host_of(one) not in ("", own_host)]
@@ -252,9 +253,9 @@ def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Mem
     if waiting is None:
         raise Failure(
             Exit.USAGE,
-            f"{word} is not in {cluster.folder}: run this command on its machine, or on one whose"
-            " metaserver waits after `tidefs join` or `tidefs cluster prepare`. Or start a new"
-            " metaserver in a folder that was formatted with --join, and give its --address",
+            f"{word} is not in {cluster.directory}: run this command on its machine, or on one"
+            " whose metaserver waits after `tidefs join` or `tidefs cluster prepare`. Or start a"
+            " new metaserver in a folder that was formatted with --join, and give its --address",
         )
     return waiting
 
@@ -263,7 +264,7 @@ def _waiting(cluster: Cluster, now: Configuration) -> Member | None:
     """A metaserver in the directory that has never had a vote."""
     for member in cluster.file.of(METASERVER):
         is_new = member.server not in (*now.voters, *now.removed)
-        if is_new and not data_folders.is_lost(cluster.member_folder(member)):
+        if is_new and not data_directories.is_lost(cluster.member_directory(member)):
             return member
     return None
 
@@ -302,14 +303,14 @@ def _make_instead(
         raise Failure(
             Exit.WRONG,
             f"{new.name} was not a member yet, so there is nothing to replace. Its folder was made"
-            f" again: `tidefs cluster add {cluster.folder}` completes its addition",
+            f" again: `tidefs cluster add {cluster.directory}` completes its addition",
         )
     return new, [f"the old folder of {new.name} is kept as {aside}"] if aside else []
 
 
 def _end_orphan(cluster: Cluster, member: Member) -> None:
-    """Stop the process of a member whose folder, with the process id, was deleted."""
-    config = cluster.member_folder(member) / "config.toml"
+    """Stop the process of a member whose directory, with the process id, was deleted."""
+    config = cluster.member_directory(member) / "config.toml"
     for pid in pids_serving(METASERVER, config):
         stop_processes(
             {member.name: pid},

@@ -15,7 +15,7 @@ from .target import Target
 
 def summary(cluster: Cluster) -> str:
     """The servers of a cluster whose local servers have just been started."""
-    target = Target(str(cluster.folder))
+    target = Target(str(cluster.directory))
     status, _ = run_with_client(target.way, lambda client: leader_status(target.observer(client)))
     replicas = ""  # the directory knows only the count with which it was created
     if not isinstance(status, TideError):

@@ -22,7 +22,7 @@ def allow(target: Target, new: Sequence[Member]) -> None:
     """Add servers that are about to be created to the access of this machine."""
     cluster = target.cluster
     assert cluster is not None
-    number = access.machine_number(cluster.folder, cluster.file.cluster)
+    number = access.machine_number(cluster.directory, cluster.file.cluster)
     if number is None:
         return
     present = {one for member in cluster.file.members for one in (member.server, *member.replaces)}

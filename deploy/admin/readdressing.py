@@ -18,8 +18,8 @@ from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
 from ..local_cluster.cluster import Cluster
+from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.cluster_file import write
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.mount_refs import keep_running
 from .group_view import LEADER_TIMEOUT_MS, GroupView
 from .membership import change_members, configuration_of
@@ -38,19 +38,19 @@ def readdress(target: Target, words: Sequence[str], timeout_ms: int) -> tuple[li
     """
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
-    folder = target.cluster.folder
-    with locked(folder, say, MEMBERS_LOCK_FILE):
-        with locked(folder, say):
+    directory = target.cluster.directory
+    with locked(directory, say, MEMBERS_LOCK_FILE):
+        with locked(directory, say):
             cluster = target.reopen()
             changes = _parse(cluster, words)
             address = changes.get(cluster.file.address, cluster.file.address)
             check_own_address(address, "the address")
             _store(target, cluster, changes)
             cluster.stop(say, kill=True, only=list(cluster.running()))
-            keep_running(folder)
+            keep_running(directory)
             for trouble in cluster.start(say).failures.values():
                 say(f"tidefs: {trouble.message}")
-        done = f"the servers in {folder} listen on {address}"
+        done = f"the servers in {directory} listen on {address}"
         try:
             view = _wait_leader(target, changes)
         except TideError as error:
@@ -66,8 +66,8 @@ def _parse(cluster: Cluster, words: Sequence[str]) -> dict[str, str]:
     if not cluster.file.address:
         raise Failure(
             Exit.USAGE,
-            f"{cluster.folder} has no address for other machines: `tidefs access enable"
-            f" {cluster.folder} --address HOST` gives it one",
+            f"{cluster.directory} has no address for other machines: `tidefs access enable"
+            f" {cluster.directory} --address HOST` gives it one",
         )
     known = {cluster.file.address, *map(ip_host, cluster.remote_addresses())}
     changes: dict[str, str] = {}
@@ -107,7 +107,7 @@ def _store(target: Target, cluster: Cluster, changes: Mapping[str, str]) -> None
         address=changes.get(file.address, file.address),
         elsewhere=[_changed(address, changes) for address in file.elsewhere],
     )
-    write(cluster.folder, cluster.file)
+    write(cluster.directory, cluster.file)
 
 
 def _wait_leader(target: Target, changes: Mapping[str, str]) -> GroupView:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ...client.fuse import mountinfo
 from ...client.fuse.attach import set_read_only
 from ...client.mount.snapshot_xattr import snapshot_shown
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ..console import say
 from ..exits import Exit, Failure
 
@@ -56,7 +56,7 @@ def _check_may_write(mount: mountinfo.Mount) -> None:
             Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"
         )
     addresses = mount.source.removeprefix(mountinfo.SOURCE_PREFIX).split(",")
-    if Keyring(own_folder()).limits(addresses).read_only:
+    if Keyring(own_directory()).limits(addresses).read_only:
         raise Failure(
             Exit.USAGE,
             f"{mount.point} stays read-only: this machine has read-only access; `tidefs access add`"

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Way(NamedTuple):
-    """How a command reaches a cluster: its id, and the folder with the identity for its ports.
+    """How a command reaches a cluster: its id, and the directory with the identity for its ports.
     None: the user may have one."""
 
     cluster: str = ANY_CLUSTER

@@ -40,7 +40,7 @@ class Session:
 def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
     """Run ``work`` in a new session; returns its result. Errors of ``work`` are raised as they are.
 
-    Failure(UNREACHABLE) when the cluster in a folder does not run.
+    Failure(UNREACHABLE) when the cluster in a directory does not run.
     """
     if target.cluster is not None and not (target.cluster.running() or target.cluster.has_remote()):
         raise Failure(

@@ -110,8 +110,8 @@ def place_of_source(source: str) -> Place:
         return place_of(Path(source))
     from .sources import parse_source  # noqa: PLC0415 - slow to import
 
-    folder = parse_source(source).folder
-    if folder is not None and not os.access(folder / "cluster.toml", os.R_OK):
+    directory = parse_source(source).directory
+    if directory is not None and not os.access(directory / "cluster.toml", os.R_OK):
         raise Failure(
             Exit.WRONG,
             f"{source} is not in a TideFS mount, nor the directory of a cluster that you may use",

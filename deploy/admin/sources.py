@@ -1,4 +1,4 @@
-"""The argument SOURCE: the folder of a cluster, or addresses of metaservers."""
+"""The argument SOURCE: the directory of a cluster, or addresses of metaservers."""
 
 import os
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..exits import Exit, Failure
-from ..local_cluster.folder import CLUSTER_FILE
+from ..local_cluster.cluster_directory import CLUSTER_FILE
 
 _HOST_AND_PORT = re.compile(r"(?:\[[0-9A-Fa-f:.]+\]|[^\s:/,@\[\]]+):(?P<port>\d+)")
 _TOKEN_AND_ADDRESSES = re.compile(r"[A-Za-z2-7]{40}@.*")
@@ -42,16 +42,16 @@ HELP = (
 
 
 class Source(NamedTuple):
-    """Either the folder of a cluster on this machine, or addresses of metaservers."""
+    """Either the directory of a cluster on this machine, or addresses of metaservers."""
 
-    folder: Path | None
+    directory: Path | None
     addresses: list[str]
 
 
 def parse_source(text: str) -> Source:
     """Parse SOURCE; Failure(USAGE) when it is not valid.
 
-    ``./name:1`` is a folder, ``name:1`` an address. Whitespace around addresses is ignored.
+    ``./name:1`` is a directory, ``name:1`` an address. Whitespace around addresses is ignored.
     """
     if not text.strip():
         raise Failure(Exit.USAGE, f"SOURCE is empty: give {HELP}")
@@ -96,7 +96,7 @@ def _check_not_mistyped(text: str, reason: str = "") -> None:
 def parse_addresses(text: str) -> list[str]:
     """Parse addresses; Failure(USAGE) for anything else."""
     source = parse_source(text)
-    if source.folder is not None:
+    if source.directory is not None:
         raise Failure(Exit.USAGE, f"{text!r} is not an address; give host:port")
     return source.addresses
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ...client.fuse import mountinfo
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.discovery.remembered import MemberMemory, remembered_in
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -30,19 +30,19 @@ class Target:
     def __init__(self, text: str) -> None:
         text = _source_of_mount(text) or text
         source = parse_source(text)
-        self.cluster = None if source.folder is None else open_cluster(source.folder)
+        self.cluster = None if source.directory is None else open_cluster(source.directory)
         self.addresses: list[str] = source.addresses
-        self.name = text if self.cluster is None else str(self.cluster.folder)
-        self._identity = Keyring(own_folder()).directory_for(self.addresses)
+        self.name = text if self.cluster is None else str(self.cluster.directory)
+        self._identity = Keyring(own_directory()).directory_for(self.addresses)
         self._places: dict[str, dict[int, ServerPlace]] = {METASERVER: {}, CHUNKSERVER: {}}
         if self.cluster is not None:
             self.cluster.restore_identity()
             self.learn(METASERVER, self.cluster.remote_members())
 
     def reopen(self) -> Cluster:
-        """Read the cluster file again, after its folder was locked."""
+        """Read the cluster file again, after its directory was locked."""
         assert self.cluster is not None
-        self.cluster = open_cluster(self.cluster.folder)
+        self.cluster = open_cluster(self.cluster.directory)
         return self.cluster
 
     @property
@@ -55,7 +55,7 @@ class Target:
         return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
 
     def metaserver_addresses(self) -> list[str]:
-        """The addresses from the command line or from the folder."""
+        """The addresses from the command line or from the directory."""
         return self.addresses if self.cluster is None else self.cluster.metaserver_addresses()
 
     def observer(self, client: RpcClient) -> GroupObserver:
@@ -98,7 +98,7 @@ class Target:
         return self.servers(METASERVER).name_of(server)
 
     def names(self) -> dict[int, str]:
-        """The names of the metaservers in the folder by id."""
+        """The names of the metaservers in the directory by id."""
         if self.cluster is None:
             return {}
         return {member.server: member.name for member in self.cluster.file.of(METASERVER)}
@@ -141,7 +141,7 @@ def remembered_with(identity: Path | None) -> list[str]:
 
 
 def way_to(cluster: Cluster) -> Way:
-    """How a command reaches a cluster in a folder."""
+    """How a command reaches a cluster in a directory."""
     return Way(cluster.file.cluster, cluster.identity)
 
 

@@ -6,19 +6,19 @@ from typing import Any
 from ...client.coda.disconnected.salvage import Backlog
 from ...client.fuse.mountinfo import mount_at
 from ...client.mount.caches import Cache, survey
-from ...client.wholefile.cache_dir import ALONE, all_folders
+from ...client.wholefile.cache_dir import ALONE, all_directories
 from ..console import on_one_line
 from .mount_client import connection_of
 
 
-def caches(cache_folder: str | None = None) -> list[Cache]:
-    """All caches of this user. ``cache_folder``: one more directory to search."""
-    return [_with_counts(one) for one in survey(all_folders(cache_folder))]
+def caches(cache_directory: str | None = None) -> list[Cache]:
+    """All caches of this user. ``cache_directory``: one more directory to search."""
+    return [_with_counts(one) for one in survey(all_directories(cache_directory))]
 
 
 def _with_counts(cache: Cache) -> Cache:
     """Ask the mount that uses a cache."""
-    is_coda = cache.is_mounted and cache.folder.name.endswith(ALONE)
+    is_coda = cache.is_mounted and cache.directory.name.endswith(ALONE)
     mount = mount_at(cache.point) if is_coda else None
     status = None if mount is None else connection_of(mount)
     if status is None:
@@ -41,7 +41,7 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
     """The caches that need attention."""
     return [
         {
-            "cache": str(one.folder),
+            "cache": str(one.directory),
             "mount_point": one.point,
             "cluster": one.cluster,
             "mounted": one.is_mounted,

@@ -29,8 +29,8 @@ from ..console import count, on_one_line, say, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster_directory import locked
 from ..local_cluster.cluster_file import new_server_id
-from ..local_cluster.folder import locked
 from .authority import readmit, replace_authority
 
 _TIME = re.compile(r"(\d{1,5})([hd])")
@@ -44,21 +44,21 @@ ID_MAX = 2**32 - 2
 def access() -> None:
     """Let other machines use a cluster, and nobody else.
 
-    SOURCE is the folder of a cluster on this machine, or the addresses of its metaservers. Until it
-    is closed by `enable` or `issue`, everybody who can reach its ports can use all files.
+    SOURCE is the directory of a cluster on this machine, or the addresses of its metaservers. Until
+    it is closed by `enable` or `issue`, everybody who can reach its ports can use all files.
     """
 
 
 access.add_command(replace_authority)
 access.add_command(readmit)
 
-_folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+_directory = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 _source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
 
 
 @access.command()
-@_folder
+@_directory
 @click.option(
     "--address",
     metavar="HOST",
@@ -66,35 +66,35 @@ _name = click.argument("name", metavar="NAME")
     help="The address of this machine for the others. Without it, only programs on this machine"
     " reach the cluster.",
 )
-def enable(folder: Path, address: str) -> None:
+def enable(directory: Path, address: str) -> None:
     """Close the ports of a cluster to everybody who has no access.
 
     From then on they speak TLS only. Servers that run are started again, one after the other, so
     files can be used meanwhile. What uses DIR as its SOURCE needs no access: the permissions of the
-    folder decide.
+    directory decide.
     """
-    folder = open_cluster(folder).folder
+    directory = open_cluster(directory).directory
     if address:
         files.check_own_address(address)
-    with locked(folder, say):
-        cluster = open_cluster(folder)
+    with locked(directory, say):
+        cluster = open_cluster(directory)
         wanted = address or cluster.file.address
         if wanted != cluster.file.address and cluster.has_remote():
             raise Failure(
                 Exit.USAGE,
-                f"other machines know {folder} at {cluster.file.address}: `tidefs cluster readdress"
-                f" {folder} {wanted}` changes that",
+                f"other machines know {directory} at {cluster.file.address}: `tidefs cluster"
+                f" readdress {directory} {wanted}` changes that",
             )
         if cluster.file.secured and wanted == cluster.file.address:
-            click.echo(f"{folder}: only machines with access can use it already")
+            click.echo(f"{directory}: only machines with access can use it already")
         else:
-            changed = files.close(folder, cluster.file, wanted)
-            _start_again(cluster, Cluster(folder, changed))
-            click.echo(f"{folder}: only machines with access can use its ports from now on")
+            changed = files.close(directory, cluster.file, wanted)
+            _start_again(cluster, Cluster(directory, changed))
+            click.echo(f"{directory}: only machines with access can use its ports from now on")
     if wanted:
-        click.echo(f"let one in:  tidefs access add {folder} NAME")
+        click.echo(f"let one in:  tidefs access add {directory} NAME")
     else:
-        click.echo(f"open it to other machines:  tidefs access enable {folder} --address HOST")
+        click.echo(f"open it to other machines:  tidefs access enable {directory} --address HOST")
 
 
 def _start_again(before: Cluster, after: Cluster) -> None:
@@ -114,19 +114,19 @@ def _start_again(before: Cluster, after: Cluster) -> None:
 
 
 @access.command()
-@_folder
+@_directory
 @click.argument("configs", metavar="CONFIG...", nargs=-1, required=True, type=click.Path())
-def issue(folder: Path, configs: tuple[str, ...]) -> None:
+def issue(directory: Path, configs: tuple[str, ...]) -> None:
     """Make identities for servers that run by configuration files.
 
-    DIR gets the authority of their cluster, unless it has it, and a folder for each server. You
+    DIR gets the authority of their cluster, unless it has it, and a directory for each server. You
     become an owner of the cluster, who can let others in.
     """
-    issued = issue_identities(folder, configs)
+    issued = issue_identities(directory, configs)
     click.echo("\n".join(table([[config, str(made)] for config, made in issued.items()])))
     click.echo(
         'copy each folder to its server, write identity = "FOLDER" at the top of its file, and'
-        f" start it again\nkeep {folder} secret: who has it can let anybody in"
+        f" start it again\nkeep {directory} secret: who has it can let anybody in"
         "\nlet a machine in:  tidefs access add HOST:PORT NAME"
     )
 

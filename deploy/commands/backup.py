@@ -66,7 +66,7 @@ def verify(file: Path) -> None:
 @yes_option
 def restore(
     file: Path,
-    folder: Path | None,
+    directory: Path | None,
     config_path: str | None,
     address: str,
     new_authority: bool,
@@ -79,15 +79,15 @@ def restore(
     cluster runs. If it is interrupted, run it again.
     """
     options = restoration.Options(new_authority, yes)
-    if folder is not None and config_path is None:
+    if directory is not None and config_path is None:
         if address:
             check_own_address(address)
         found = trio.run(backups.verify, file)
-        lines = restoration.restore_directory(found, folder, address, options)
+        lines = restoration.restore_directory(found, directory, address, options)
     else:
         if address:
             raise click.UsageError("--address goes with DIR: a configuration file has `listen`")
-        config = configuration(folder, config_path)
+        config = configuration(directory, config_path)
         found = trio.run(backups.verify, file)
         lines = restoration.restore_configured(found, config, str(config_path), options)
     click.echo("\n".join(lines))

@@ -63,7 +63,7 @@ def list_(source: str, as_json: bool) -> None:
     help="What they may fail together with, such as rack=b. Repeat the option for other keys.",
 )
 def add(source: str, number: int, labels: tuple[str, ...]) -> None:
-    """Create and start new chunkservers in the folder of a cluster.
+    """Create and start new chunkservers in the directory of a cluster.
 
     Chunks are moved there in the background, until all chunkservers are equally full.
     """

@@ -140,7 +140,7 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
 def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     """Remove metaservers from the group permanently.
 
-    If SOURCE is a folder, their processes are stopped, and their data folders are kept under
+    If SOURCE is a directory, their processes are stopped, and their data directories are kept under
     another name.
     """
     _tell(membership_commands.remove(Target(source), members, timeout_ms))
@@ -159,8 +159,8 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
 def replace(source: str, member: str, address: str | None, timeout_ms: int) -> None:
     """Replace a metaserver whose disk or machine is lost by a new one.
 
-    Run it on the machine of the new metaserver. What is left of a data folder there is kept under
-    another name.
+    Run it on the machine of the new metaserver. What is left of a data directory there is kept
+    under another name.
     """
     target = Target(source)
     if address is not None:

@@ -7,35 +7,35 @@ import click
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
-from ..local_cluster.folder import locked
+from ..local_cluster.cluster_directory import locked
 from ..local_cluster.mount_refs import clear_keep_running, live_refs
 from ..local_cluster.supervisor_state import supervisor_of
 
 
 @click.command()
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 @click.option(
     "--force",
     is_flag=True,
     help="Stop the cluster even if it is mounted: programs that use its files then wait until"
     " `tidefs up`. Also kill servers that do not stop in time.",
 )
-def down(folder: Path, force: bool) -> None:
-    """Stop all servers of the cluster in the folder DIR. Its files are kept."""
-    cluster = open_cluster(folder)
-    with locked(cluster.folder, say):
-        mounts = [ref.mount_point for ref in live_refs(cluster.folder)]
+def down(directory: Path, force: bool) -> None:
+    """Stop all servers of the cluster in the directory DIR. Its files are kept."""
+    cluster = open_cluster(directory)
+    with locked(cluster.directory, say):
+        mounts = [ref.mount_point for ref in live_refs(cluster.directory)]
         if mounts and not force:
             raise Failure(
                 Exit.BUSY,
-                f"{cluster.folder} is mounted on {', '.join(mounts)}; unmount it first (`tidefs"
+                f"{cluster.directory} is mounted on {', '.join(mounts)}; unmount it first (`tidefs"
                 f" umount {mounts[0]}`), or use --force: programs then wait until `tidefs up`",
             )
         stopped = cluster.stop(say, kill=force)
-        clear_keep_running(cluster.folder)
+        clear_keep_running(cluster.directory)
     click.echo(f"stopped {', '.join(stopped)}" if stopped else "nothing was running")
-    if supervisor := supervisor_of(cluster.folder):
+    if supervisor := supervisor_of(cluster.directory):
         click.echo(
-            f"the supervisor (pid {supervisor.pid}) is idle until `tidefs up {cluster.folder}`;"
+            f"the supervisor (pid {supervisor.pid}) is idle until `tidefs up {cluster.directory}`;"
             " SIGTERM or `systemctl stop` ends it"
         )

@@ -57,7 +57,7 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
 
 
 def _name_servers(report: Report, target: Target) -> None:
-    """By their names in the folder."""
+    """By their names in the directory."""
     for one in report.findings + report.skipped:
         one.thing, one.reason = target.with_names(one.thing), target.with_names(one.reason)
 

@@ -7,7 +7,7 @@ import click
 from click.core import ParameterSource
 
 from ..exits import Exit, Failure
-from ..local_cluster.folder import os_failures
+from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.systemd_service import UNIT_DIRECTORY, install_service, remove_service
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
@@ -25,6 +25,7 @@ umount(8) uses that name."""
 @click.command(name="install-helpers")
 @click.option(
     "--folder",
+    "directory",
     type=click.Path(path_type=Path, file_okay=False),
     default=Path("/sbin"),
     show_default=True,
@@ -46,7 +47,7 @@ umount(8) uses that name."""
 @click.pass_context
 def install_helpers(
     context: click.Context,
-    folder: Path,
+    directory: Path,
     cluster: Path | None,
     unit_directory: Path | None,
     undo: bool,
@@ -60,29 +61,29 @@ def install_helpers(
     if cluster is None:
         if unit_directory is not None:
             raise click.UsageError("--unit-directory needs --systemd DIR")
-        _change_links(folder, undo=undo)
+        _change_links(directory, undo=undo)
         return
-    if context.get_parameter_source("folder") is not ParameterSource.DEFAULT:
+    if context.get_parameter_source("directory") is not ParameterSource.DEFAULT:
         raise click.UsageError("--folder is for the links; with --systemd use --unit-directory")
     change = remove_service if undo else install_service
     click.echo("\n".join(change(cluster, unit_directory or UNIT_DIRECTORY)))
 
 
-def _change_links(folder: Path, *, undo: bool) -> None:
+def _change_links(directory: Path, *, undo: bool) -> None:
     programs = Path(sysconfig.get_path("scripts"))
     for name, program in LINKS.items():
-        _check_ours(folder / name, program)
+        _check_ours(directory / name, program)
         if not undo and not (programs / program).exists():
             raise Failure(
                 Exit.LACKING,
                 f"{programs / program} is missing: reinstall this version of TideFS",
             )
     for name, program in LINKS.items():
-        with os_failures(folder):
+        with os_failures(directory):
             if undo:
-                _remove(folder / name)
+                _remove(directory / name)
             else:
-                _link(folder / name, programs / program)
+                _link(directory / name, programs / program)
 
 
 def _check_ours(link: Path, program: str) -> None:

@@ -16,9 +16,9 @@ from ..admin.target import Target
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
-from ..local_cluster.cluster import make_folder
+from ..local_cluster.cluster import make_directory
+from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import new_server_id
-from ..local_cluster.folder import is_cluster, locked
 from ..local_cluster.mount_refs import keep_running
 
 
@@ -61,7 +61,7 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
 @click.command()
 @click.argument("source_text", metavar="SOURCE")
 @click.argument(
-    "folder", metavar="DIR", callback=lambda context, option, text: parse_directory(text)
+    "directory", metavar="DIR", callback=lambda context, option, text: parse_directory(text)
 )
 @click.option(
     "--address",
@@ -69,28 +69,30 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     default="",
     help="The address of this machine for the others. Default: that by which it reaches SOURCE.",
 )
-def join(source_text: str, folder: Path, address: str) -> None:
-    """Have servers of a cluster on this machine, in the new folder DIR.
+def join(source_text: str, directory: Path, address: str) -> None:
+    """Have servers of a cluster on this machine, in the new directory DIR.
 
     SOURCE is what `tidefs invite` prints. The servers run until `tidefs down DIR`; later `tidefs up
     DIR` starts them.
     """
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
-    if token is None or source.folder is not None:
+    if token is None or source.directory is not None:
         raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
-    if is_cluster(folder):
-        raise Failure(Exit.USAGE, f"{folder} has servers already: `tidefs up {folder}` starts them")
+    if is_cluster(directory):
+        raise Failure(
+            Exit.USAGE, f"{directory} has servers already: `tidefs up {directory}` starts them"
+        )
     if address:
         check_own_address(address)
-    folder = make_folder(folder)
-    with locked(folder, say):
-        cluster = join_servers(token, source.addresses, folder, address)
-        keep_running(folder)
+    directory = make_directory(directory)
+    with locked(directory, say):
+        cluster = join_servers(token, source.addresses, directory, address)
+        keep_running(directory)
         for trouble in cluster.start(say).failures.values():
             raise trouble
     servers = cluster.file.members
-    click.echo(f"{folder}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
+    click.echo(f"{directory}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
     for member in cluster.file.of(METASERVER):
         click.echo(how_to_add(cluster, member))
-    click.echo(f"mount it:  tidefs mount {folder} MOUNTPOINT")
+    click.echo(f"mount it:  tidefs mount {directory} MOUNTPOINT")

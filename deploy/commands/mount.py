@@ -1,4 +1,5 @@
-"""``tidefs mount``: start a client process on a mount point, and the cluster if it is in a folder.
+"""``tidefs mount``: start a client process on a mount point, and the cluster if it is in a
+directory.
 
 By default the command starts itself again in the background and returns as soon as that process has
 mounted the file system. Both processes hold a reference to the cluster (``mount_refs.py``) as long
@@ -23,9 +24,9 @@ from ...client.fuse.mountinfo import mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
-from ...client.mount.status_file import runtime_folder
+from ...client.mount.status_file import runtime_directory
 from ...client.options import MountOptions, help_text, parse_options, split_words
-from ...fs.access.keyring import Keyring, own_folder
+from ...fs.access.keyring import Keyring, own_directory
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
@@ -40,9 +41,9 @@ from ..admin.unsent_work import caches, notices
 from ..console import say
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import open_cluster, resolved
-from ..local_cluster.folder import is_cluster, os_failures
+from ..local_cluster.cluster_directory import is_cluster, os_failures
 from ..local_cluster.metrics_ports import unusable_warning
-from ..local_cluster.mount_refs import REFS_FOLDER, use_cluster
+from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
 WAIT_SAY_MS = 3_000
@@ -101,11 +102,11 @@ def mount(
     source = parse_source(source_text)
     if token is not None:
         join(token, source)
-    limits = Keyring(own_folder()).limits(source.addresses)
+    limits = Keyring(own_directory()).limits(source.addresses)
     if limits.read_only:
         options = options._replace(read_only=True)
-    if source.folder is not None:
-        source = Source(resolved(source.folder), [])
+    if source.directory is not None:
+        source = Source(resolved(source.directory), [])
     if options.snapshot:
         check_made(source)
     check_machine()
@@ -120,7 +121,7 @@ def mount(
             chosen = VolumeRoot(root, options.mode)
         options = options._replace(mode=chosen.mode)
         if foreground:
-            readdress = None if source.folder is None else _readdressed(source.folder)
+            readdress = None if source.directory is None else _readdressed(source.directory)
             memory = Target(name).memory()
             request = MountRequest(
                 addresses, point, name, options, readdress, chosen.root, identity, memory
@@ -151,11 +152,11 @@ def _shown(options: MountOptions) -> str:
 
 def check_made(source: Source) -> None:
     """Failure(FOREIGN) when the source is a directory without a cluster."""
-    if source.folder is not None and not is_cluster(source.folder):
+    if source.directory is not None and not is_cluster(source.directory):
         raise Failure(
             Exit.FOREIGN,
-            f"there is no file system in {source.folder}: create one with `tidefs up"
-            f" {source.folder}`, unless its disk is just not mounted yet",
+            f"there is no file system in {source.directory}: create one with `tidefs up"
+            f" {source.directory}`, unless its disk is just not mounted yet",
         )
 
 
@@ -208,7 +209,7 @@ def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
     try:
         yield
     except (Failure, TideError) as error:
-        lines = notices(one for one in caches(options.cache_folder) if one.point == point)
+        lines = notices(one for one in caches(options.cache_directory) if one.point == point)
         if not lines:
             raise
         failure = error if isinstance(error, Failure) else failure_of(error)
@@ -216,35 +217,35 @@ def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
 
 
 def _check_not_hidden(source: Source, point: Path) -> None:
-    """Failure(USAGE) when the mount would cover the folder of its own cluster."""
-    if source.folder is not None and source.folder.is_relative_to(point):
+    """Failure(USAGE) when the mount would cover the directory of its own cluster."""
+    if source.directory is not None and source.directory.is_relative_to(point):
         raise Failure(
             Exit.USAGE,
-            f"{source.folder} cannot be mounted on {point}: the mount would hide that folder from"
-            " its own servers; choose another directory",
+            f"{source.directory} cannot be mounted on {point}: the mount would hide that folder"
+            " from its own servers; choose another directory",
         )
 
 
 @contextmanager
 def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Path | None]]:
-    """The addresses of the metaservers, the name of the mount, and the folder of the identity for
-    their ports. Keeps a cluster in use."""
-    if source.folder is None:
-        identity = Keyring(own_folder()).directory_for(source.addresses)
+    """The addresses of the metaservers, the name of the mount, and the directory of the identity
+    for their ports. Keeps a cluster in use."""
+    if source.directory is None:
+        identity = Keyring(own_directory()).directory_for(source.addresses)
         yield source.addresses, ",".join(source.addresses), identity
         return
-    with use_cluster(source.folder, Path(point), say) as cluster:
-        yield cluster.metaserver_addresses(), str(cluster.folder), cluster.identity
+    with use_cluster(source.directory, Path(point), say) as cluster:
+        yield cluster.metaserver_addresses(), str(cluster.directory), cluster.identity
 
 
-def _readdressed(folder: Path) -> Readdress:
-    """A function that reads the current addresses of the metaservers from the folder."""
+def _readdressed(directory: Path) -> Readdress:
+    """A function that reads the current addresses of the metaservers from the directory."""
 
     def read() -> list[str]:
         try:
-            return open_cluster(folder).metaserver_addresses()
+            return open_cluster(directory).metaserver_addresses()
         except (Failure, OSError) as error:
-            log.debug("%s: %s", folder, error)
+            log.debug("%s: %s", directory, error)
             return []
 
     async def readdress() -> list[str]:
@@ -269,8 +270,10 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
 
 def _log_of(source: Source, point: str) -> Path:
     """The log file of a client process in the background."""
-    folder = runtime_folder() if source.folder is None else source.folder / REFS_FOLDER
-    return folder / f"{quote(point, safe='')[-200:]}.log"
+    directory = (
+        runtime_directory() if source.directory is None else source.directory / REFS_DIRECTORY
+    )
+    return directory / f"{quote(point, safe='')[-200:]}.log"
 
 
 def _serve_in_background(arguments: list[str], log: Path) -> None:

@@ -2,7 +2,7 @@
 
 They accept the arguments and return the exit codes that the two manual pages describe; otherwise
 they do what ``tidefs mount`` and ``tidefs umount`` do. Like mount(8) they print nothing on success,
-except with -v. They refuse a folder without a cluster: at boot its disk is probably not mounted
+except with -v. They refuse a directory without a cluster: at boot its disk is probably not mounted
 yet, and nobody wants a new file system there.
 """
 
@@ -151,8 +151,8 @@ def _is_served_from(source: Source, mount: mountinfo.Mount) -> bool:
     if not mount.ours or status_file.status_of(mount) is None:
         return False
     name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
-    if source.folder is not None:
-        return Path(name) == Path(os.path.realpath(source.folder))
+    if source.directory is not None:
+        return Path(name) == Path(os.path.realpath(source.directory))
     return name == ",".join(source.addresses)
 
 

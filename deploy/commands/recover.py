@@ -25,8 +25,8 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 
 def destination(command: F) -> F:
     """The argument DIR, and the option --config in its place."""
-    folder = click.argument(
-        "folder", metavar="[DIR]", required=False, type=click.Path(path_type=Path)
+    directory = click.argument(
+        "directory", metavar="[DIR]", required=False, type=click.Path(path_type=Path)
     )
     config = click.option(
         "--config",
@@ -34,12 +34,12 @@ def destination(command: F) -> F:
         metavar="FILE",
         help="In place of DIR: the configuration file of a metaserver, which must be stopped.",
     )
-    return folder(config(command))
+    return directory(config(command))
 
 
-def configuration(folder: Path | None, config_path: str | None) -> MetaserverConfig:
+def configuration(directory: Path | None, config_path: str | None) -> MetaserverConfig:
     """The configuration of a command that has no DIR."""
-    if folder is not None or config_path is None:
+    if directory is not None or config_path is None:
         raise click.UsageError("give either the directory of a cluster, or --config FILE")
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
@@ -49,33 +49,33 @@ def configuration(folder: Path | None, config_path: str | None) -> MetaserverCon
 @click.command(short_help="Make a new group from one survivor, when the majority is lost")
 @destination
 @yes_option
-def recover(folder: Path | None, config_path: str | None, yes: bool) -> None:
+def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
     """Make a new group of one from the surviving metaserver in DIR.
 
     Use it only if most metaservers have lost their disks. Changes that the survivor has not
     received are lost, and the other members can never return. It is refused while a majority is
     alive. If it is interrupted, run it again.
     """
-    if folder is not None and config_path is None:
-        lines = recovering.recover_directory(folder, yes=yes)
+    if directory is not None and config_path is None:
+        lines = recovering.recover_directory(directory, yes=yes)
     else:
-        config = configuration(folder, config_path)
+        config = configuration(directory, config_path)
         lines = recovering.recover_configured(config, str(config_path), yes=yes)
     click.echo("\n".join(lines))
 
 
 @click.command(short_help="Attach this machine to a recovered group")
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("source", metavar="[TOKEN@]HOST:PORT")
 @yes_option
-def rejoin(folder: Path, source: str, yes: bool) -> None:
+def rejoin(directory: Path, source: str, yes: bool) -> None:
     """Attach DIR and its chunkservers to the group that a recovery has made on another machine.
 
     The former metaservers in DIR are stopped, and their directories are kept under other names.
     `tidefs cluster prepare` then starts a new one.
     """
     token, addresses = split_token(source.strip())
-    click.echo("\n".join(rejoining.rejoin(folder, parse_addresses(addresses), token, yes=yes)))
+    click.echo("\n".join(rejoining.rejoin(directory, parse_addresses(addresses), token, yes=yes)))
 
 
 @click.command(short_help="Make a token for a machine that a recovered group does not accept")

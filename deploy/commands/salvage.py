@@ -10,7 +10,7 @@ import click
 
 from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache, survey
-from ...client.wholefile.cache_dir import all_folders, folders_in, is_cache
+from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ...fs.process.quantities import format_size
 from ..admin import unsent_work
 from ..admin.cache_export import FILES, LIST, Export
@@ -36,7 +36,7 @@ def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
     No server and no access is needed. The cache may be in use or damaged, and is not changed.
     Exit code 8: something could not be exported.
     """
-    found = survey(None if cache is None else _folders(cache), reads_mounted=True)
+    found = survey(None if cache is None else _directories(cache), reads_mounted=True)
     found = [one for one in found if one.needs_attention]
     if destination is None:
         _print_list(found, as_json=as_json)
@@ -44,25 +44,25 @@ def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
     if not found:
         raise Failure(Exit.WRONG, f"{cache} has no unsent work: nothing was exported")
     if len(found) > 1:
-        names = ", ".join(on_one_line(str(one.folder)) for one in found)
+        names = ", ".join(on_one_line(str(one.directory)) for one in found)
         raise Failure(Exit.USAGE, f"{cache} has several caches: name one of {names}")
     _export(found[0], destination, as_json=as_json)
 
 
-def _folders(text: str) -> list[Path]:
+def _directories(text: str) -> list[Path]:
     """The caches that a user means. A mount point is not accessed: it may hang."""
     point, mount = mountinfo.find(text)
-    if folders := [one.folder for one in survey(all_folders()) if one.point == point]:
-        return folders
+    if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
+        return directories
     if mount is None or not mount.ours:
-        folders = [Path(point)] if is_cache(Path(point)) else folders_in(Path(point))
-    if not folders:
+        directories = [Path(point)] if is_cache(Path(point)) else directories_in(Path(point))
+    if not directories:
         raise Failure(
             Exit.WRONG,
             f"{text} is neither a readable cache nor the mount point of one: `tidefs salvage`"
             " lists the caches of this user",
         )
-    return folders
+    return directories
 
 
 def _print_list(found: list[Cache], *, as_json: bool) -> None:
@@ -73,7 +73,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         click.echo("no cache has unsent work, conflicts or kept files")
         return
     rows = [
-        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.words), str(one.folder)]
+        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.words), str(one.directory)]
         for one in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
@@ -84,7 +84,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
 def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
     try:
         _prepare(cache, destination)
-        export = Export(cache.folder, destination, _progress())
+        export = Export(cache.directory, destination, _progress())
         export.run()
     except OSError as error:
         raise Failure(
@@ -92,7 +92,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         ) from None
     if as_json:
         told = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
-        click.echo(json.dumps({"cache": str(cache.folder), **told}, indent=2))
+        click.echo(json.dumps({"cache": str(cache.directory), **told}, indent=2))
     else:
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
@@ -107,7 +107,9 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
 def _prepare(cache: Cache, destination: Path) -> None:
     """Create the destination. Failure if to write there would change the cache or other files."""
     real = Path(os.path.realpath(destination))
-    if real.is_relative_to(cache.folder) or (cache.is_mounted and real.is_relative_to(cache.point)):
+    if real.is_relative_to(cache.directory) or (
+        cache.is_mounted and real.is_relative_to(cache.point)
+    ):
         raise Failure(
             Exit.USAGE, f"{destination} is in the cache or its mount: choose another destination"
         )

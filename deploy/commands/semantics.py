@@ -19,17 +19,17 @@ from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import count, say
 from ..exits import Exit, Failure
-from ..local_cluster.folder import write_safely
+from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
 from ..semantics import tables
 from ..semantics.as_json import as_json
 from ..semantics.catalogue import CATALOGUE
+from ..semantics.guarantees import MODES as LEASED
 from ..semantics.interruption import interruption
 from ..semantics.leader_kills import LeaderKills, NoKills
 from ..semantics.model import Litmus, Result
 from ..semantics.mounts import mounted
 from ..semantics.page import Heading, page
-from ..semantics.promises import MODES as PROMISED
 from ..semantics.run import Faults
 from ..semantics.runner import Runner
 from ..semantics.words import observed
@@ -53,7 +53,7 @@ class Wanted(NamedTuple):
         """Those that can be done and judged in this mode. To work without servers, for example, is
         nothing that every mode can do."""
         needed = {mode, self.judge or mode}
-        return [test for test in self.tests if needed <= test.promises.keys()]
+        return [test for test in self.tests if needed <= test.guarantees.keys()]
 
 
 @click.command(
@@ -103,7 +103,7 @@ class Wanted(NamedTuple):
 )
 @click.option(
     "--as-if",
-    type=click.Choice(PROMISED),
+    type=click.Choice(LEASED),
     help="Judge the results by the guarantees of this mode instead.",
 )
 def semantics(
@@ -128,10 +128,10 @@ def semantics(
     check_machine()
     if report is not None:
         _check_place(report)
-    folder = None if target.cluster is None else target.cluster.folder
+    directory = None if target.cluster is None else target.cluster.directory
     with (
         interruption.caught(),
-        use_cluster(folder, Path(NAME), say) if folder else nullcontext(),
+        use_cluster(directory, Path(NAME), say) if directory else nullcontext(),
     ):
         _check_led(target)
         results = run_all(target, wanted, kill_leader=kill_leader)
@@ -146,7 +146,7 @@ def semantics(
 
 def _modes(text: str | None) -> list[str]:
     """The requested modes, in the order of the table."""
-    known = [name for name in MODES if name in PROMISED]
+    known = [name for name in MODES if name in LEASED]
     if text is None:
         return known
     names = [name.strip() for name in text.split(",")]
@@ -163,7 +163,7 @@ def _checked(wanted: Wanted) -> Wanted:
     if modes:
         return wanted._replace(modes=modes)
     names = ", ".join(test.name for test in wanted.tests)
-    able = [mode for mode in MODES if all(mode in test.promises for test in wanted.tests)]
+    able = [mode for mode in MODES if all(mode in test.guarantees for test in wanted.tests)]
     raise Failure(
         Exit.USAGE,
         f"{names}: only mode {', '.join(able)} can do that; leave out --modes and --as-if",
@@ -172,14 +172,14 @@ def _checked(wanted: Wanted) -> Wanted:
 
 def _check_place(report: Path) -> None:
     """Check the place of the report before the tests, not after them."""
-    folder = report.absolute().parent
-    if not folder.is_dir():
+    directory = report.absolute().parent
+    if not directory.is_dir():
         raise Failure(
-            Exit.LACKING, f"--report: the folder {folder} does not exist; create it first"
+            Exit.LACKING, f"--report: the folder {directory} does not exist; create it first"
         )
-    if not os.access(folder, os.W_OK):
+    if not os.access(directory, os.W_OK):
         raise Failure(
-            Exit.LACKING, f"--report: no permission to write to {folder}; choose another folder"
+            Exit.LACKING, f"--report: no permission to write to {directory}; choose another folder"
         )
 
 
@@ -229,7 +229,7 @@ def _in_mode(
 
 
 def _source_of(target: Target) -> str:
-    return ",".join(target.addresses) if target.cluster is None else str(target.cluster.folder)
+    return ",".join(target.addresses) if target.cluster is None else str(target.cluster.directory)
 
 
 def _tried(runner: Runner, test: Litmus, mode: str, wanted: Wanted, kills: bool) -> Result:

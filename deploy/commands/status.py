@@ -90,7 +90,7 @@ def look(target: Target) -> tuple[Report, Exit]:
         target.learn_servers(status)
     if target.cluster is not None:
         cluster = target.cluster
-        add_local(report, cluster, cluster.running(), live_refs(cluster.folder), view)
+        add_local(report, cluster, cluster.running(), live_refs(cluster.directory), view)
     else:
         add_mounts(report, target.addresses)
     name_servers(report, target)
@@ -112,7 +112,7 @@ def _access(target: Target, *, answers: bool) -> str:
         return ""
     return (
         "everybody who can reach its ports, which are on this machine only; to close them:"
-        f" `tidefs access enable {cluster.folder}`"
+        f" `tidefs access enable {cluster.directory}`"
     )
 
 

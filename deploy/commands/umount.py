@@ -14,8 +14,8 @@ from ..admin.unsent_work import caches, notices
 from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster
+from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import read
-from ..local_cluster.folder import is_cluster, locked
 from ..local_cluster.mount_refs import stop_if_unused
 
 
@@ -69,7 +69,7 @@ def umount(mount_point: str, lazy: bool) -> None:
 
 def _stop_abandoned(source: str) -> None:
     """Stop a cluster whose last client was killed and could not stop it."""
-    folder = Path(source)
-    if folder.is_absolute() and is_cluster(folder):
-        with locked(folder, say):
-            stop_if_unused(Cluster(folder, read(folder)), say)
+    directory = Path(source)
+    if directory.is_absolute() and is_cluster(directory):
+        with locked(directory, say):
+            stop_if_unused(Cluster(directory, read(directory)), say)

@@ -17,10 +17,10 @@ from ..admin.target import observer_of, way_to
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, close
-from ..local_cluster.cluster import Cluster, Started, make_folder, open_or_create
+from ..local_cluster.cluster import Cluster, Started, make_directory, open_or_create
+from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import Shape, check_shape
-from ..local_cluster.data_folders import is_fenced
-from ..local_cluster.folder import is_cluster, locked
+from ..local_cluster.data_directories import is_fenced
 from ..local_cluster.mount_refs import keep_running, keeps_running
 from ..local_cluster.supervisor import SupervisorLock
 
@@ -74,42 +74,42 @@ def up(
     foreground: bool,
     no_create: bool,
 ) -> None:
-    """Start a cluster on this machine. All its data is in the folder DIR.
+    """Start a cluster on this machine. All its data is in the directory DIR.
 
     If DIR is empty or does not exist, a new cluster is created. Otherwise the servers that do not
     run are started. The cluster runs until `tidefs down DIR`. Use DIR as the SOURCE of `tidefs
     mount`, `tidefs status` and other commands.
     """
-    folder = parse_directory(directory)
-    if no_create and not is_cluster(folder):
-        raise Failure(Exit.FOREIGN, f"there is no cluster in {folder}: is its disk mounted?")
+    path = parse_directory(directory)
+    if no_create and not is_cluster(path):
+        raise Failure(Exit.FOREIGN, f"there is no cluster in {path}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
-    if not is_cluster(folder):
+    if not is_cluster(path):
         check_shape(_shape(*wanted))
     if address:
         check_own_address(address)
-    folder = make_folder(folder)
-    with locked(folder, say):
-        cluster, made = open_or_create(folder, _shape(*wanted))
+    path = make_directory(path)
+    with locked(path, say):
+        cluster, made = open_or_create(path, _shape(*wanted))
         if not made:
             _check_same(cluster, *wanted)
         if address and made:
-            cluster = Cluster(folder, close(folder, cluster.file, address))
+            cluster = Cluster(path, close(path, cluster.file, address))
         elif address and cluster.file.address not in ("", address):
             raise Failure(
                 Exit.USAGE,
-                f"the servers in {folder} have the address {cluster.file.address}: `tidefs cluster"
-                f" readdress {folder} {address}` changes that",
+                f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
+                f" readdress {path} {address}` changes that",
             )
         elif address and address != cluster.file.address:
             raise Failure(
                 Exit.USAGE,
-                f"the cluster in {folder} was made without this address: `tidefs access enable"
-                f" {folder} --address {address}` changes that",
+                f"the cluster in {path} was made without this address: `tidefs access enable"
+                f" {path} --address {address}` changes that",
             )
-        lock = context.with_resource(SupervisorLock(folder)) if foreground else None
-        if not keeps_running(folder):  # a full disk must not prevent a restart
-            keep_running(folder)
+        lock = context.with_resource(SupervisorLock(path)) if foreground else None
+        if not keeps_running(path):  # a full disk must not prevent a restart
+            keep_running(path)
         if not foreground:
             cluster.check_address()  # also if all servers run
         started = Started([], {}) if foreground else cluster.start(say)
@@ -134,33 +134,33 @@ def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | No
 def _check_same(
     cluster: Cluster, metaservers: int | None, chunkservers: int | None, replicas: int | None
 ) -> None:
-    """Failure(USAGE) when the cluster in the folder has another shape than requested."""
+    """Failure(USAGE) when the cluster in the directory has another shape than requested."""
     found = {
         "--metaservers": (metaservers, cluster.file.group_size()),
         "--chunkservers": (chunkservers, len(cluster.file.of(CHUNKSERVER))),
         "--replicas": (replicas, cluster.file.replicas),
     }
     remedies = {
-        "--metaservers": f"`tidefs cluster add|remove {cluster.folder}` changes that while the"
+        "--metaservers": f"`tidefs cluster add|remove {cluster.directory}` changes that while the"
         " cluster runs",
-        "--chunkservers": f"`tidefs chunkserver add|remove {cluster.folder}` changes that while the"
-        " cluster runs",
-        "--replicas": f"omit the option; `tidefs cluster set {cluster.folder} --copies N` changes"
-        " the count",
+        "--chunkservers": f"`tidefs chunkserver add|remove {cluster.directory}` changes that while"
+        " the cluster runs",
+        "--replicas": f"omit the option; `tidefs cluster set {cluster.directory} --copies N`"
+        " changes the count",
     }
     for option, (wanted, there) in found.items():
         if wanted is not None and wanted != there:
             remedy = remedies.get(option, "omit the option, or use another folder")
             raise Failure(
                 Exit.USAGE,
-                f"{option} {wanted}: the cluster in {cluster.folder} was made with {there};"
+                f"{option} {wanted}: the cluster in {cluster.directory} was made with {there};"
                 f" {remedy}",
             )
 
 
 def _tell(cluster: Cluster, started: Started) -> None:
     metaservers = cluster.file.of(METASERVER)
-    click.echo(f"{cluster.folder}: {summary(cluster)}")
+    click.echo(f"{cluster.directory}: {summary(cluster)}")
     names = started.names
     nothing = "nothing was started" if started.failures else "everything was running already"
     click.echo(f"started {', '.join(names)}" if names else nothing)
@@ -172,10 +172,10 @@ def _tell(cluster: Cluster, started: Started) -> None:
     for member in metaservers:
         if member.joining:
             say(cluster.joining_message(member))
-    click.echo(f"mount it:  tidefs mount {cluster.folder} MOUNTPOINT")
+    click.echo(f"mount it:  tidefs mount {cluster.directory} MOUNTPOINT")
     if cluster.file.secured:
-        click.echo(f"share it:  tidefs access add {cluster.folder} NAME")
-    click.echo(f"stop it:   tidefs down {cluster.folder}")
+        click.echo(f"share it:  tidefs access add {cluster.directory} NAME")
+    click.echo(f"stop it:   tidefs down {cluster.directory}")
 
 
 def _leader(cluster: Cluster) -> str:
@@ -213,5 +213,5 @@ async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
 def _check_not_fenced(cluster: Cluster) -> None:
     """A metaserver of a replaced group learns that only after its start."""
     for member in cluster.file.of(METASERVER):
-        if is_fenced(cluster.member_folder(member)):
+        if is_fenced(cluster.member_directory(member)):
             raise TideError(Code.FOREIGN_FOLDER, cluster.fenced_message(member))

@@ -21,7 +21,7 @@ from .progress import Progress
 
 BUSY_S = 40.0
 """A check that was interrupted goes on for half a minute."""
-PATIENCE_S = 3_600.0
+TIMEOUT_S = 3_600.0
 """So long it begins again after a change of leader."""
 REPLY_TIMEOUT_MS = 20_000
 REPAIR_TIMEOUT_MS = 600_000
@@ -84,7 +84,7 @@ class StateCheck:
             try:
                 return await self._repair(leader) if repair else 2 * (await self.check(leader),)
             except TideError as error:
-                if error.code not in RETRYABLE or trio.current_time() - began > PATIENCE_S:
+                if error.code not in RETRYABLE or trio.current_time() - began > TIMEOUT_S:
                     raise
             await trio.sleep(VIEW_INTERVAL_MS / 1000)
 

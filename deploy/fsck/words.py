@@ -14,7 +14,7 @@ RESTORE = "Restore the file from a backup, write it again, or delete it"
 
 
 def chunkserver(server: int) -> str:
-    """The name of a chunkserver, which becomes that in the folder."""
+    """The name of a chunkserver, which becomes that in the directory."""
     return f"chunkserver {server_name(ServerId(server))}"
 
 

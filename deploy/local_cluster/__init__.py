@@ -1,1 +1,1 @@
-"""A cluster in a folder of this machine: its files, its processes, and who uses it."""
+"""A cluster in a directory of this machine: its files, its processes, and who uses it."""

@@ -33,16 +33,18 @@ from .cluster_file import ClusterFile, Member, write
 ACCESS = "access"
 
 
-def authority(folder: Path) -> str:
-    """The certificate of the authority of the cluster in a folder, in PEM."""
-    return _files(folder).text(AUTHORITY)
+def authority(directory: Path) -> str:
+    """The certificate of the authority of the cluster in a directory, in PEM."""
+    return _files(directory).text(AUTHORITY)
 
 
-def make_authority(folder: Path, cluster: str) -> None:
+def make_authority(directory: Path, cluster: str) -> None:
     """Make the authority of a cluster, unless it has one."""
-    if not authority(folder):
+    if not authority(directory):
         made = new_authority(cluster)
-        write_secrets(folder / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)])
+        write_secrets(
+            directory / ACCESS, [(AUTHORITY_KEY, made.key), (AUTHORITY, made.certificate)]
+        )
 
 
 def is_own_address(host: str) -> bool:
@@ -66,63 +68,68 @@ def check_own_address(host: str, what: str = "--address") -> None:
         )
 
 
-def close(folder: Path, file: ClusterFile, address: str) -> ClusterFile:
-    """From their next start the servers in a folder listen at this address, and speak TLS only."""
+def close(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
+    """From their next start the servers in a directory listen at this address, and speak TLS
+    only."""
     changed = replace(file, secured=True, address=address)
-    make_authority(folder, changed.cluster)
-    write(folder, changed)
+    make_authority(directory, changed.cluster)
+    write(directory, changed)
     return changed
 
 
-def identify(folder: Path, cluster: str, member: Member) -> None:
+def identify(directory: Path, cluster: str, member: Member) -> None:
     """Give a server an identity, unless it has one: a lost server may have had its name, with
     another number. On a machine without the authority's key it has got one when the machine
     joined."""
     speaker = Speaker(cluster, member.role, member.server)
-    own = _needed(folder, speaker, IdentityFiles(folder / member.name / IDENTITY, folder / ACCESS))
+    own = _needed(
+        directory, speaker, IdentityFiles(directory / member.name / IDENTITY, directory / ACCESS)
+    )
     if own is not None:
-        keep_identity(folder / member.name, *own)
+        keep_identity(directory / member.name, *own)
 
 
-def identify_owner(folder: Path, cluster: str, sockets: Path) -> None:
+def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
     """Put an identity beside the sockets: for who may use these, and needs a metaserver on another
     machine."""
-    joined, directory = folder / ACCESS / cluster, sockets / IDENTITY
+    joined, identity_directory = directory / ACCESS / cluster, sockets / IDENTITY
     own = _needed(
-        folder, Speaker(cluster, CLIENT, OWNER), IdentityFiles(directory, folder / ACCESS)
+        directory,
+        Speaker(cluster, CLIENT, OWNER),
+        IdentityFiles(identity_directory, directory / ACCESS),
     )
     if own is None and joined.exists():
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     if own is not None:
         keep_identity(sockets, *own)
-    write_secrets(directory, [(AUTHORITY, authority(folder).encode())])
-    listed = b"\0".join([os.fsencode(cluster), os.fsencode(directory.absolute())])
-    write_secrets(folder / ACCESS, [(COMMAND_IDENTITIES, listed)])
+    write_secrets(identity_directory, [(AUTHORITY, authority(directory).encode())])
+    listed = b"\0".join([os.fsencode(cluster), os.fsencode(identity_directory.absolute())])
+    write_secrets(directory / ACCESS, [(COMMAND_IDENTITIES, listed)])
 
 
-def _needed(folder: Path, speaker: Speaker, files: IdentityFiles) -> tuple[bytes, bytes] | None:
+def _needed(directory: Path, speaker: Speaker, files: IdentityFiles) -> tuple[bytes, bytes] | None:
     """A certificate and key in place of ``files``; None: they are valid, or nothing can be issued.
     The key stays if possible, because the cluster has recorded it."""
     try:
         standing, key = files.read(), (files.directory / KEY).read_bytes()
     except (TideError, OSError):
-        return issued(folder, speaker)
+        return issued(directory, speaker)
     own = standing.own()
     if own.speaker != speaker or not is_key_of(standing.certificate, key):
-        return issued(folder, speaker)
-    return None if own.issuer else issued(folder, speaker, key)
+        return issued(directory, speaker)
+    return None if own.issuer else issued(directory, speaker, key)
 
 
-def fetch_identity(folder: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
+def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
     """Ask the metaservers for the identity of a server that has none, on a machine without the
     authority's key. Failure: none of them gave one."""
-    own = folder / member.name / IDENTITY
-    if _files(folder).text(AUTHORITY_KEY) or all(
+    own = directory / member.name / IDENTITY
+    if _files(directory).text(AUTHORITY_KEY) or all(
         (own / one).exists() for one in (KEY, CERTIFICATE)
     ):
         return
     try:
-        machine = credentials_in(folder / ACCESS / cluster)
+        machine = credentials_in(directory / ACCESS / cluster)
         made = trio.run(
             request_identity, real_ports(), machine, addresses, member.role, member.server
         )
@@ -130,15 +137,15 @@ def fetch_identity(folder: Path, cluster: str, member: Member, addresses: Sequen
         raise Failure(
             Exit.UNREACHABLE,
             f"{member.name} has no certificate, and the metaservers gave it none ({error}): start a"
-            f" majority of them, then repeat `tidefs up {folder}`",
+            f" majority of them, then repeat `tidefs up {directory}`",
         ) from None
-    keep_identity(folder / member.name, *made)
+    keep_identity(directory / member.name, *made)
 
 
-def machine_number(folder: Path, cluster: str) -> int | None:
+def machine_number(directory: Path, cluster: str) -> int | None:
     """The number of the access of an invited machine; None: it needs none for its servers."""
-    certificate = folder / ACCESS / cluster / CERTIFICATE
-    if _files(folder).text(AUTHORITY_KEY) or not certificate.exists():
+    certificate = directory / ACCESS / cluster / CERTIFICATE
+    if _files(directory).text(AUTHORITY_KEY) or not certificate.exists():
         return None
     holder = holder_of(certificate.read_bytes())
     return None if holder is None else holder.number
@@ -149,22 +156,22 @@ def real_ports() -> Ports:
     return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
-def keep_identity(folder: Path, certificate: bytes, key: bytes) -> None:
-    """Write an identity into its place below a folder."""
-    write_secrets(folder / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
+def keep_identity(directory: Path, certificate: bytes, key: bytes) -> None:
+    """Write an identity into its place below a directory."""
+    write_secrets(directory / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
 
 
-def take_over(folder: Path, cluster: str) -> Credentials:
+def take_over(directory: Path, cluster: str) -> Credentials:
     """The identity that this machine has got for its servers. Its authority is theirs."""
-    joined = credentials_in(folder / ACCESS / cluster)
-    write_secrets(folder / ACCESS, [(AUTHORITY, joined.authority.encode())])
+    joined = credentials_in(directory / ACCESS / cluster)
+    write_secrets(directory / ACCESS, [(AUTHORITY, joined.authority.encode())])
     return joined
 
 
-def issued(folder: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, bytes] | None:
+def issued(directory: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, bytes] | None:
     """A certificate and its key, by default a new one; None: the key of the present authority is
     not in the directory."""
-    files = _files(folder)
+    files = _files(directory)
     signer = Authority(files.text(AUTHORITY).encode(), files.text(AUTHORITY_KEY).encode())
     if not is_key_of(*signer):
         return None
@@ -172,14 +179,14 @@ def issued(folder: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, byt
     return issue(signer, speaker, public_half(key)), key
 
 
-def _files(folder: Path) -> AuthorityFiles:
-    return AuthorityFiles(RealDisk(str(folder / ACCESS)))
+def _files(directory: Path) -> AuthorityFiles:
+    return AuthorityFiles(RealDisk(str(directory / ACCESS)))
 
 
-def write_secrets(folder: Path, files: Sequence[tuple[str, bytes]]) -> None:
-    """Write files, by name, into a folder that others cannot enter."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    disk = RealDisk(str(folder))
+def write_secrets(directory: Path, files: Sequence[tuple[str, bytes]]) -> None:
+    """Write files, by name, into a directory that others cannot enter."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    disk = RealDisk(str(directory))
 
     async def write_all() -> None:
         for name, content in files:

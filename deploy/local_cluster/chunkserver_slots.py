@@ -1,4 +1,4 @@
-"""Changes of the chunkservers in the folder of a cluster. The folder must be locked."""
+"""Changes of the chunkservers in the directory of a cluster. The directory must be locked."""
 
 from collections.abc import Collection, Sequence
 from itertools import count
@@ -8,7 +8,7 @@ import msgspec
 
 from ...fs.messages.hello import CHUNKSERVER
 from ..exits import Exit, Failure
-from . import data_folders
+from . import data_directories
 from .cluster import Cluster, free_ports
 from .cluster_file import CHUNKSERVERS_MAX, Member, new_server_id, write
 from .member_slots import Allow
@@ -20,7 +20,7 @@ def check_number(cluster: Cluster, number: int) -> None:
     if not 1 <= number <= CHUNKSERVERS_MAX - there:
         raise Failure(
             Exit.USAGE,
-            f"--count {number}: {cluster.folder} has {there} chunkservers, and can have"
+            f"--count {number}: {cluster.directory} has {there} chunkservers, and can have"
             f" {CHUNKSERVERS_MAX} at most",
         )
 
@@ -28,8 +28,8 @@ def check_number(cluster: Cluster, number: int) -> None:
 def add_chunkservers(
     cluster: Cluster, number: int, labels: Sequence[str], allow: Allow = lambda new: None
 ) -> list[Member]:
-    """Name ``number`` new chunkservers in ``cluster.toml``. Their folders are made at their first
-    start."""
+    """Name ``number`` new chunkservers in ``cluster.toml``. Their directories are made at their
+    first start."""
     file = cluster.file
     taken = {member.name for member in file.members}
     free = (name for place in count(1) if (name := f"chunk-{place}") not in taken)
@@ -41,18 +41,18 @@ def add_chunkservers(
     ]
     allow(new)
     for member in new:
-        data_folders.set_aside(cluster.folder, member.name)  # left by an interrupted removal
+        data_directories.set_aside(cluster.directory, member.name)  # left by an interrupted removal
     cluster.file = file.with_members([*file.members, *new])
-    write(cluster.folder, cluster.file)
+    write(cluster.directory, cluster.file)
     return new
 
 
 def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str, Path | None]:
-    """Forget chunkservers that do not run; the new paths of their folders by name."""
+    """Forget chunkservers that do not run; the new paths of their directories by name."""
     file = cluster.file
     names = [member.name for member in file.members if member.server in servers]
     left = file.with_members([one for one in file.members if one.server not in servers])
     copies = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
     cluster.file = msgspec.structs.replace(left, replicas=copies)
-    write(cluster.folder, cluster.file)
-    return {name: data_folders.set_aside(cluster.folder, name) for name in names}
+    write(cluster.directory, cluster.file)
+    return {name: data_directories.set_aside(cluster.directory, name) for name in names}

@@ -1,4 +1,5 @@
-"""A cluster of server processes on this machine, stored in a folder: create, start and stop it."""
+"""A cluster of server processes on this machine, stored in a directory: create, start and stop
+it."""
 
 import errno
 import os
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...client.mount.status_file import runtime_folder
+from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.remembered import remembered_in
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -20,9 +21,9 @@ from ...fs.messages.places import ServerPlace
 from ...fs.messages.remembered import Remembered
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
-from . import access, data_folders
+from . import access, data_directories
+from .cluster_directory import Say, find_cluster, os_failures, write_safely
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
-from .folder import Say, find_cluster, os_failures, write_safely
 from .metrics_ports import metrics_addresses, unusable_warning
 from .processes import (
     Spawned,
@@ -53,23 +54,23 @@ class Started(NamedTuple):
 
 
 class Cluster:
-    """The cluster in ``folder``, an absolute path without links."""
+    """The cluster in ``directory``, an absolute path without links."""
 
-    def __init__(self, folder: Path, file: ClusterFile) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, file: ClusterFile) -> None:
+        self.directory = directory
         self.file = file
 
-    def member_folder(self, member: Member) -> Path:
-        """The folder of a member."""
-        return self.folder_of(member.name)
+    def member_directory(self, member: Member) -> Path:
+        """The directory of a member."""
+        return self.directory_of(member.name)
 
-    def folder_of(self, name: str) -> Path:
-        """The folder of the member with this name."""
-        return self.folder / name
+    def directory_of(self, name: str) -> Path:
+        """The directory of the member with this name."""
+        return self.directory / name
 
     def addresses(self, member: Member) -> list[str]:
         """The addresses of a member, the fastest first."""
-        found = [f"unix:{self.socket_folder() / (member.name + '.sock')}"]
+        found = [f"unix:{self.socket_directory() / (member.name + '.sock')}"]
         if member.port:
             found.append(f"tcp:{self.file.address or LOOPBACK}:{member.port}")
         return found
@@ -84,13 +85,15 @@ class Cluster:
     def memory_directory(self) -> Path | None:
         """The directory with the remembered members. None: without TLS, a client could not tell a
         member from a server of another cluster at a remembered address."""
-        return self.folder / access.ACCESS if self.file.secured else None
+        return self.directory / access.ACCESS if self.file.secured else None
 
     def remembered(self) -> Remembered:
         """The members that the servers, mounts and commands of this machine have learned."""
         if self.memory_directory is None:
             return Remembered()
-        data = [self.member_folder(one) / data_folders.DATA for one in self.file.of(CHUNKSERVER)]
+        data = [
+            self.member_directory(one) / data_directories.DATA for one in self.file.of(CHUNKSERVER)
+        ]
         return remembered_in([*data, self.memory_directory])
 
     def remote_members(self) -> list[ServerPlace]:
@@ -119,16 +122,16 @@ class Cluster:
     def identify_commands(self) -> None:
         """Update the identity beside the sockets, if the cluster has an authority."""
         if self.file.secured:
-            self._make_socket_folder()
-            with os_failures(self.folder):
-                access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
+            self._make_socket_directory()
+            with os_failures(self.directory):
+                access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
 
     def save(self, members: Sequence[Member]) -> None:
         """Write ``cluster.toml`` with other members."""
         file = self.file.with_members(members)
         if not file.of(METASERVER):
             file = msgspec.structs.replace(file, elsewhere=self.remote_addresses())
-        write(self.folder, file)
+        write(self.directory, file)
         self.file = file
 
     def place(self, member: Member) -> ServerPlace:
@@ -138,22 +141,23 @@ class Cluster:
     def running(self) -> dict[str, int]:
         """The process ids of the running members by name."""
         pids = {
-            one.name: pid_of_server(one.role, self.member_folder(one)) for one in self.file.members
+            one.name: pid_of_server(one.role, self.member_directory(one))
+            for one in self.file.members
         }
         return {name: pid for name, pid in pids.items() if pid is not None}
 
     def create(self) -> None:
-        """Create the cluster in its folder. It exists as soon as ``cluster.toml`` is there.
+        """Create the cluster in its directory. It exists as soon as ``cluster.toml`` is there.
 
-        The folder must be locked, as for all changes.
+        The directory must be locked, as for all changes.
         """
-        data_folders.remove_unused(self.folder, [])
+        data_directories.remove_unused(self.directory, [])
         founders = self.file.of(METASERVER)
         servers = [member.server for member in founders]
         places = [self.place(member) for member in founders]
-        data_folders.format_new(self.folder, self.file.cluster, servers, places)
-        write(self.folder, self.file)
-        data_folders.move_into_place(self.folder, founders)
+        data_directories.format_new(self.directory, self.file.cluster, servers, places)
+        write(self.directory, self.file)
+        data_directories.move_into_place(self.directory, founders)
 
     def start(self, say: Say, only: Collection[str] | None = None) -> Started:
         """Start the members that do not run, or ``only`` these, and wait until they are ready.
@@ -161,7 +165,7 @@ class Cluster:
         A metaserver that does not start is only reported in the result if the others have a
         majority. Any other member that does not start is a Failure.
         """
-        data_folders.move_into_place(self.folder, self.file.of(METASERVER))
+        data_directories.move_into_place(self.directory, self.file.of(METASERVER))
         running = self.running()
         missing = [
             member
@@ -174,7 +178,7 @@ class Cluster:
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
-        endpoints = metrics_addresses(self.folder, self.file)
+        endpoints = metrics_addresses(self.directory, self.file)
         for name in (member.name for member in missing if member.name in endpoints):
             if warning := unusable_warning(name, endpoints[name]):
                 say(warning)
@@ -185,27 +189,29 @@ class Cluster:
 
     def launch(self, missing: list[Member]) -> list[Spawned]:
         """Start the processes of members that do not run, without waiting for them."""
-        self._make_socket_folder()
+        self._make_socket_directory()
         if self.file.secured:
-            access.identify_owner(self.folder, self.file.cluster, self.socket_folder())
+            access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
         starting: list[Spawned] = []
         for member in missing:
-            own_folder = self.member_folder(member)
-            with os_failures(own_folder):
-                own_folder.mkdir(mode=0o700, exist_ok=True)
+            own_directory = self.member_directory(member)
+            with os_failures(own_directory):
+                own_directory.mkdir(mode=0o700, exist_ok=True)
             if self.file.secured:
-                access.identify(self.folder, self.file.cluster, member)
-            write_safely(own_folder / "config.toml", self._config(member))
-            starting.append(spawn_server(member.role, member.name, own_folder))
+                access.identify(self.directory, self.file.cluster, member)
+            write_safely(own_directory / "config.toml", self._config(member))
+            starting.append(spawn_server(member.role, member.name, own_directory))
         return starting
 
     def cannot_start(self, missing: list[Member]) -> dict[str, Failure]:
         """The members that would fail to start, with the reason, by name."""
         found = {}
         for member in missing:
-            if member.role == METASERVER and data_folders.is_lost(self.member_folder(member)):
+            if member.role == METASERVER and data_directories.is_lost(
+                self.member_directory(member)
+            ):
                 found[member.name] = Failure(Exit.FOREIGN, self.loss_message(member))
-            elif data_folders.is_fenced(self.member_folder(member)):
+            elif data_directories.is_fenced(self.member_directory(member)):
                 found[member.name] = Failure(Exit.FOREIGN, self.fenced_message(member))
             elif (failure := self._port_in_use(member)) or (
                 failure := self._lacks_identity(member)
@@ -217,8 +223,8 @@ class Cluster:
         """Fetch the identity of a member if it has none; a Failure when that is not possible."""
         if self.file.secured and (addresses := self._network_addresses()):
             try:
-                with os_failures(self.folder):
-                    access.fetch_identity(self.folder, self.file.cluster, member, addresses)
+                with os_failures(self.directory):
+                    access.fetch_identity(self.directory, self.file.cluster, member, addresses)
             except Failure as failure:
                 return failure
         return None
@@ -234,33 +240,33 @@ class Cluster:
             raise Failure(
                 Exit.CONFIG,
                 f"this machine does not have the address {self.file.address}, on which the servers"
-                f" in {self.folder} listen. If its network is up and the address has changed:"
-                f" `tidefs cluster readdress {self.folder} NEW_ADDRESS`",
+                f" in {self.directory} listen. If its network is up and the address has changed:"
+                f" `tidefs cluster readdress {self.directory} NEW_ADDRESS`",
             )
 
     def loss_message(self, member: Member) -> str:
-        """What to do about a metaserver whose data folder is lost."""
+        """What to do about a metaserver whose data directory is lost."""
         lost = (
-            f"{member.name} cannot be started: {self.member_folder(member)}/data is not the data"
+            f"{member.name} cannot be started: {self.member_directory(member)}/data is not the data"
             " folder of a metaserver. If its disk was lost, it must not return with its old id:"
         )
         if len(self.file.of(METASERVER)) > 1 or self.has_remote():
-            return f"{lost} `tidefs cluster replace {self.folder} {member.name}`"
+            return f"{lost} `tidefs cluster replace {self.directory} {member.name}`"
         return f"{lost} restore the folder from a backup; no other metaserver has the metadata"
 
     def fenced_message(self, member: Member) -> str:
         """What to do about a metaserver whose group was replaced."""
         return (
             f"{member.name} is fenced and must not run again, because a recovery has replaced its"
-            f" group: `tidefs cluster rejoin {self.folder} HOST:PORT` attaches this directory to"
+            f" group: `tidefs cluster rejoin {self.directory} HOST:PORT` attaches this directory to"
             " the new group"
         )
 
     def joining_message(self, member: Member) -> str:
         """What to do about a metaserver whose addition was interrupted."""
-        command = f"add {self.folder}"
+        command = f"add {self.directory}"
         if member.replaces:
-            command = f"replace {self.folder} {member.name}"
+            command = f"replace {self.directory} {member.name}"
         return (
             f"{member.name} has not joined the group yet: `tidefs cluster {command}` completes its"
             " addition"
@@ -273,7 +279,9 @@ class Cluster:
         majority = majority or (bool(failures) and self.has_remote())  # the others may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
         for name, failure in failures.items():
-            is_fenced = data_folders.is_fenced(self.folder_of(name))  # its group never returns
+            is_fenced = data_directories.is_fenced(
+                self.directory_of(name)
+            )  # its group never returns
             if name not in metaservers or not majority or is_fenced:
                 raise failure
 
@@ -290,40 +298,40 @@ class Cluster:
             say,
             kill=kill,
             still_running=lambda name, pid: is_server_process(
-                pid, roles[name], self.folder_of(name)
+                pid, roles[name], self.directory_of(name)
             ),
         )
         for name in roles if only is None else only:  # also crashed ones: see supervisor.py
-            remove_pid_file(self.folder_of(name))
+            remove_pid_file(self.directory_of(name))
         if only is None:
-            self._remove_short_folder()
+            self._remove_short_directory()
         return list(running)
 
-    def socket_folder(self) -> Path:
-        """The folder with the sockets: ``run``, or the target of that link."""
-        run = self.folder / "run"
-        with os_failures(self.folder):
+    def socket_directory(self) -> Path:
+        """The directory with the sockets: ``run``, or the target of that link."""
+        run = self.directory / "run"
+        with os_failures(self.directory):
             return Path(os.readlink(run)) if run.is_symlink() else run
 
     @property
     def identity(self) -> Path:
-        """The folder with the identity of who may use the sockets: for servers elsewhere."""
-        return self.socket_folder() / IDENTITY
+        """The directory with the identity of who may use the sockets: for servers elsewhere."""
+        return self.socket_directory() / IDENTITY
 
-    def _make_socket_folder(self) -> None:
+    def _make_socket_directory(self) -> None:
         """Make ``run``. If its path is too long for a socket, it is a link to a shorter one."""
-        run = self.folder / "run"
+        run = self.directory / "run"
         longest = max((len(member.name) for member in self.file.members), default=0) + len(".sock")
-        with os_failures(self.folder):
+        with os_failures(self.directory):
             if run.is_symlink() and not Path(os.readlink(run)).parent.is_dir():
-                run.unlink()  # the runtime folder was removed when its user logged out
+                run.unlink()  # the runtime directory was removed when its user logged out
             if not run.is_symlink():
                 if len(os.fsencode(run)) + 1 + longest <= SOCKET_PATH_MAX_BYTES:
                     run.mkdir(mode=0o700, exist_ok=True)
                     return
-                if run.exists():  # the folder was moved, and its path is longer than before
+                if run.exists():  # the directory was moved, and its path is longer than before
                     shutil.rmtree(run)
-                run.symlink_to(runtime_folder() / self.file.cluster[:16])
+                run.symlink_to(runtime_directory() / self.file.cluster[:16])
             target = Path(os.readlink(run))
             target.mkdir(mode=0o700, exist_ok=True)
             found = target.lstat()
@@ -333,11 +341,11 @@ class Cluster:
                 f"{target} belongs to another user, but {run} leads there: remove that link",
             )
 
-    def _remove_short_folder(self) -> None:
-        """Remove the socket folder if it is outside of the folder of the cluster."""
-        if self.socket_folder() != self.folder / "run":
+    def _remove_short_directory(self) -> None:
+        """Remove the socket directory if it is outside of the directory of the cluster."""
+        if self.socket_directory() != self.directory / "run":
             with suppress(OSError):
-                self.socket_folder().rmdir()
+                self.socket_directory().rmdir()
 
     def _port_in_use(self, member: Member) -> Failure | None:
         """A Failure when another process uses the port of the member."""
@@ -351,25 +359,26 @@ class Cluster:
                 return Failure(
                     Exit.BUSY,
                     f"port {member.port} of {member.name} cannot be used ({error.strerror}): stop"
-                    f" the program that uses it, or change the port in {self.folder}/cluster.toml",
+                    " the program that uses it, or change the port in"
+                    f" {self.directory}/cluster.toml",
                 )
         return None
 
     def _config(self, member: Member) -> str:
         """The content of the ``config.toml`` of a member."""
-        own_folder = self.member_folder(member)
+        own_directory = self.member_directory(member)
         values: dict[str, Any] = {
             "cluster": self.file.cluster,
             "server": member.server,
             "host": os.uname().nodename,
-            "data": str(own_folder / "data"),
+            "data": str(own_directory / "data"),
             "listen": self.addresses(member),
             "log_level": self.file.log_level,
-            "ready_file": str(own_folder / "ready"),
+            "ready_file": str(own_directory / "ready"),
         }
         if self.file.secured:
-            values["identity"] = str(own_folder / IDENTITY)
-            values["access"] = str(self.folder / access.ACCESS)
+            values["identity"] = str(own_directory / IDENTITY)
+            values["access"] = str(self.directory / access.ACCESS)
         if member.role == METASERVER:
             values["replicas"] = self.file.replicas
             values["root_uid"], values["root_gid"] = os.geteuid(), os.getegid()
@@ -379,7 +388,7 @@ class Cluster:
             if member.labels:
                 values["labels"] = member.labels
             values |= self.file.chunkserver
-        if endpoint := metrics_addresses(self.folder, self.file).get(member.name):
+        if endpoint := metrics_addresses(self.directory, self.file).get(member.name):
             values["metrics"] = str(endpoint)
         lines = ["# Written at each start from ../cluster.toml: change that file instead."]
         lines += toml_lines(values)
@@ -389,43 +398,44 @@ class Cluster:
         return "\n".join(lines) + "\n"
 
 
-def open_cluster(folder: Path) -> Cluster:
-    """The cluster in a folder; Failure(FOREIGN) when there is none."""
-    folder = resolved(folder)
-    if not find_cluster(folder):
+def open_cluster(directory: Path) -> Cluster:
+    """The cluster in a directory; Failure(FOREIGN) when there is none."""
+    directory = resolved(directory)
+    if not find_cluster(directory):
         raise Failure(
             Exit.FOREIGN,
-            f"there is no cluster in {folder}; create one with `tidefs up {folder}` or"
-            f" `tidefs mount {folder} MOUNTPOINT`",
+            f"there is no cluster in {directory}; create one with `tidefs up {directory}` or"
+            f" `tidefs mount {directory} MOUNTPOINT`",
         )
-    return Cluster(folder, read(folder))
+    return Cluster(directory, read(directory))
 
 
-def make_folder(folder: Path) -> Path:
-    """Make the folder for a cluster if it does not exist; returns its absolute path.
+def make_directory(directory: Path) -> Path:
+    """Make the directory for a cluster if it does not exist; returns its absolute path.
 
     Failure(FOREIGN) when it has other content.
     """
-    folder = resolved(folder)
-    if not find_cluster(folder):
-        with os_failures(folder):
-            folder.mkdir(mode=0o700, exist_ok=True)
-    return folder
+    directory = resolved(directory)
+    if not find_cluster(directory):
+        with os_failures(directory):
+            directory.mkdir(mode=0o700, exist_ok=True)
+    return directory
 
 
-def open_or_create(folder: Path, shape: Shape) -> tuple[Cluster, bool]:
-    """Open the cluster in a locked folder, or create one; also returns whether it was created."""
-    if find_cluster(folder):
-        return Cluster(folder, read(folder)), False
-    cluster = Cluster(folder, compose(shape, free_ports))
+def open_or_create(directory: Path, shape: Shape) -> tuple[Cluster, bool]:
+    """Open the cluster in a locked directory, or create one; also returns whether it was
+    created."""
+    if find_cluster(directory):
+        return Cluster(directory, read(directory)), False
+    cluster = Cluster(directory, compose(shape, free_ports))
     cluster.create()
     return cluster, True
 
 
-def resolved(folder: Path) -> Path:
+def resolved(directory: Path) -> Path:
     """The absolute path without links; Failure when it cannot be read, or is not UTF-8 text."""
-    with os_failures(folder):
-        found = folder.resolve()
+    with os_failures(directory):
+        found = directory.resolve()
     try:
         str(found).encode()
     except UnicodeEncodeError:

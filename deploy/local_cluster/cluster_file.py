@@ -1,8 +1,8 @@
 """``cluster.toml``: the members and settings of a cluster on one machine.
 
 A new metaserver is ``joining`` until it is known to be a member of the group. With ``replaces`` it
-replaces a server whose data folder is lost. A server id stands for a data folder, so the new server
-has the old name and a new id. These two fields show which change of members was interrupted;
+replaces a server whose data directory is lost. A server id stands for a data directory, so the new
+server has the old name and a new id. These two fields show which change of members was interrupted;
 repeating the command completes it.
 """
 
@@ -20,12 +20,12 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.identity import toml_value
 from ..exits import Exit, Failure
-from .folder import CLUSTER_FILE, os_failures, write_safely
+from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 
 FORMAT_VERSION = 4
 """Version 1 had only one metaserver, version 2 let everybody in, and version 3 had the whole
-cluster in one folder, and no labels. The oldest one that says all is written, so earlier releases
-can open it."""
+cluster in one directory, and no labels. The oldest one that says all is written, so earlier
+releases can open it."""
 CHUNKSERVERS_MAX = 64
 
 GIVEN = frozenset(
@@ -94,7 +94,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Shape(NamedTuple):
-    """The members of a new cluster. ``tcp``: they have ports, not only sockets in the folder."""
+    """The members of a new cluster. ``tcp``: they have ports, not only sockets in the directory."""
 
     metaservers: int
     chunkservers: int
@@ -103,7 +103,7 @@ class Shape(NamedTuple):
 
 
 EMBEDDED = Shape(metaservers=1, chunkservers=1, replicas=1, tcp=False)
-"""The cluster that `tidefs mount` creates in an empty folder."""
+"""The cluster that `tidefs mount` creates in an empty directory."""
 
 
 def check_shape(shape: Shape) -> None:
@@ -192,7 +192,7 @@ def new_server_id() -> int:
     return 1 + _randomness.below((1 << 63) - 1)
 
 
-def write(folder: Path, cluster: ClusterFile) -> None:
+def write(directory: Path, cluster: ClusterFile) -> None:
     """Write the file durably. A crash leaves the old file or the new one."""
     lines = ["# A TideFS cluster on this machine: see `tidefs up --help`."]
     values: dict[str, Any] = msgspec.to_builtins(cluster.with_version())
@@ -208,13 +208,13 @@ def write(folder: Path, cluster: ClusterFile) -> None:
             lines += ["", f"[{role}]", *toml_lines(settings)]
     for member in tables:
         lines += ["", "[[members]]", *toml_lines(member)]
-    write_safely(folder / CLUSTER_FILE, "\n".join(lines) + "\n")
+    write_safely(directory / CLUSTER_FILE, "\n".join(lines) + "\n")
 
 
-def read(folder: Path) -> ClusterFile:
+def read(directory: Path) -> ClusterFile:
     """Read and check ``cluster.toml``. Failure(FOREIGN) says what is wrong with it."""
-    path = folder / CLUSTER_FILE
-    with os_failures(folder):
+    path = directory / CLUSTER_FILE
+    with os_failures(directory):
         text = path.read_bytes()
     try:
         values = tomllib.loads(text.decode())

@@ -1,7 +1,7 @@
-"""Changes of the metaservers in the folder of a cluster: add, confirm, replace, remove.
+"""Changes of the metaservers in the directory of a cluster: add, confirm, replace, remove.
 
 ``cluster.toml`` is written before a new server may run, and again after the group has decided. So
-it shows every change that was interrupted. The folder must be locked.
+it shows every change that was interrupted. The directory must be locked.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -11,10 +11,10 @@ from pathlib import Path
 import msgspec
 
 from ...fs.messages.hello import METASERVER
-from . import data_folders
+from . import data_directories
 from .cluster import Cluster, free_ports
+from .cluster_directory import Say
 from .cluster_file import Member, new_server_id
-from .folder import Say
 
 Allow = Callable[[Sequence[Member]], object]
 """Called with new servers before anything is changed. An exception refuses them."""
@@ -23,7 +23,7 @@ Allow = Callable[[Sequence[Member]], object]
 def add_members(
     cluster: Cluster, number: int, allow: Allow = lambda new: None, *, joining: bool = True
 ) -> list[Member]:
-    """Create ``number`` new metaservers, with folders that are formatted to join the group.
+    """Create ``number`` new metaservers, with directories that are formatted to join the group.
 
     ``joining``: a command on this directory adds them; otherwise any machine may do that.
     """
@@ -34,10 +34,12 @@ def add_members(
     ports = free_ports(number) if tcp else [0] * number
     new = [Member(METASERVER, next(free), new_server_id(), port, joining) for port in ports]
     allow(new)
-    data_folders.remove_unused(cluster.folder, file.members)
-    data_folders.format_new(cluster.folder, file.cluster, [member.server for member in new], [])
+    data_directories.remove_unused(cluster.directory, file.members)
+    data_directories.format_new(
+        cluster.directory, file.cluster, [member.server for member in new], []
+    )
     for member in new:
-        data_folders.set_aside(cluster.folder, member.name)  # left by an interrupted removal
+        data_directories.set_aside(cluster.directory, member.name)  # left by an interrupted removal
     _rewrite(cluster, [*file.members, *new])
     return new
 
@@ -45,8 +47,8 @@ def add_members(
 def replace_member(
     cluster: Cluster, old: Member, replaces: Sequence[int], allow: Allow = lambda new: None
 ) -> tuple[Member, Path | None]:
-    """Create a new metaserver with the name of one that does not run; also returns the old folder's
-    new path.
+    """Create a new metaserver with the name of one that does not run; also returns the old
+    directory's new path.
 
     ``replaces``: the members that it will replace.
     """
@@ -54,9 +56,9 @@ def replace_member(
         old, server=new_server_id(), joining=True, replaces=list(replaces)
     )
     allow([new])
-    aside = data_folders.set_aside(cluster.folder, old.name)
-    data_folders.remove_unused(cluster.folder, cluster.file.members)
-    data_folders.format_new(cluster.folder, cluster.file.cluster, [new.server], [])
+    aside = data_directories.set_aside(cluster.directory, old.name)
+    data_directories.remove_unused(cluster.directory, cluster.file.members)
+    data_directories.format_new(cluster.directory, cluster.file.cluster, [new.server], [])
     _rewrite(cluster, [new if one is old else one for one in cluster.file.members])
     return new, aside
 
@@ -82,14 +84,15 @@ def confirm_members(cluster: Cluster, servers: Collection[int]) -> None:
 
 
 def remove_members(cluster: Cluster, servers: Collection[int], say: Say) -> dict[str, Path | None]:
-    """Stop servers that are no longer members; returns the new paths of their folders by name."""
+    """Stop servers that are no longer members; returns the new paths of their directories by
+    name."""
     leaving = [one for one in cluster.file.of(METASERVER) if one.server in servers]
     names = [one.name for one in leaving]
     cluster.stop(say, kill=True, only=names)
     _rewrite(cluster, [one for one in cluster.file.members if one.server not in servers])
-    return {name: data_folders.set_aside(cluster.folder, name) for name in names}
+    return {name: data_directories.set_aside(cluster.directory, name) for name in names}
 
 
 def _rewrite(cluster: Cluster, members: Sequence[Member]) -> None:
     cluster.save(members)
-    data_folders.move_into_place(cluster.folder, cluster.file.of(METASERVER))
+    data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))

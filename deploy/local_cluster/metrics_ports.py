@@ -12,8 +12,8 @@ from ...fs.errors import TideError
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.metrics.address import PORT_MAX, MetricsAddress, parse_metrics_address
 from ..exits import Exit, Failure
+from .cluster_directory import CLUSTER_FILE
 from .cluster_file import ClusterFile, Member
-from .folder import CLUSTER_FILE
 
 
 def metrics_addresses(directory: Path, file: ClusterFile) -> dict[str, MetricsAddress]:

@@ -13,12 +13,12 @@ from pathlib import Path
 import msgspec
 
 from ...client.mount.status_file import began
-from .cluster import Cluster, make_folder, open_cluster, open_or_create
+from .cluster import Cluster, make_directory, open_cluster, open_or_create
+from .cluster_directory import Say, locked, os_failures, write_safely
 from .cluster_file import EMBEDDED
-from .folder import Say, locked, os_failures, write_safely
 
 KEEP_FILE = "keep"
-REFS_FOLDER = "mounts"
+REFS_DIRECTORY = "mounts"
 
 
 class MountRef(msgspec.Struct, frozen=True):
@@ -29,11 +29,11 @@ class MountRef(msgspec.Struct, frozen=True):
     mount_point: str
 
 
-def live_refs(folder: Path) -> list[MountRef]:
+def live_refs(directory: Path) -> list[MountRef]:
     """All running processes that use the cluster."""
     found = []
-    with os_failures(folder):
-        paths = sorted((folder / REFS_FOLDER).glob("*.json"))
+    with os_failures(directory):
+        paths = sorted((directory / REFS_DIRECTORY).glob("*.json"))
         for path in paths:
             try:
                 ref = msgspec.json.decode(path.read_bytes(), type=MountRef)
@@ -44,55 +44,55 @@ def live_refs(folder: Path) -> list[MountRef]:
     return found
 
 
-def keep_running(folder: Path) -> None:
+def keep_running(directory: Path) -> None:
     """Let the cluster run when nobody uses it."""
-    write_safely(folder / KEEP_FILE, "started by `tidefs up`: runs until `tidefs down`\n")
+    write_safely(directory / KEEP_FILE, "started by `tidefs up`: runs until `tidefs down`\n")
 
 
-def clear_keep_running(folder: Path) -> None:
+def clear_keep_running(directory: Path) -> None:
     """Let the cluster stop after its last unmount."""
-    with os_failures(folder):
-        (folder / KEEP_FILE).unlink(missing_ok=True)
+    with os_failures(directory):
+        (directory / KEEP_FILE).unlink(missing_ok=True)
 
 
-def keeps_running(folder: Path) -> bool:
+def keeps_running(directory: Path) -> bool:
     """Whether the cluster runs when nobody uses it."""
-    with os_failures(folder):
-        return (folder / KEEP_FILE).exists()
+    with os_failures(directory):
+        return (directory / KEEP_FILE).exists()
 
 
 def stop_if_unused(cluster: Cluster, say: Say) -> None:
     """Stop the cluster if nobody uses it and `tidefs up` did not start it. It must be locked."""
-    if not keeps_running(cluster.folder) and not live_refs(cluster.folder):
+    if not keeps_running(cluster.directory) and not live_refs(cluster.directory):
         cluster.stop(say)
 
 
 @contextmanager
-def started(folder: Path, say: Say) -> Iterator[None]:
+def started(directory: Path, say: Say) -> Iterator[None]:
     """The servers of an existing cluster run, for a command that asks them."""
-    with locked(folder, say):
-        cluster = open_cluster(folder)
+    with locked(directory, say):
+        cluster = open_cluster(directory)
         if not cluster.running():
             cluster.start(say)
     try:
         yield
     finally:
-        with locked(folder, say):
-            stop_if_unused(open_cluster(folder), say)
+        with locked(directory, say):
+            stop_if_unused(open_cluster(directory), say)
 
 
 @contextmanager
-def use_cluster(folder: Path, mount_point: Path, say: Say) -> Iterator[Cluster]:
-    """Use the cluster in a folder. It is created or started if necessary.
+def use_cluster(directory: Path, mount_point: Path, say: Say) -> Iterator[Cluster]:
+    """Use the cluster in a directory. It is created or started if necessary.
 
     At the end it is stopped, unless others use it or `tidefs up` started it.
     """
-    folder = make_folder(folder)
-    record = folder / REFS_FOLDER / f"{os.getpid()}.json"
-    with locked(folder, say):
-        cluster, made = open_or_create(folder, EMBEDDED)
+    directory = make_directory(directory)
+    record = directory / REFS_DIRECTORY / f"{os.getpid()}.json"
+    with locked(directory, say):
+        cluster, made = open_or_create(directory, EMBEDDED)
         if made:
-            say(f"created a new file system in {folder}")
+            say(f"created a new file system in {directory}")
         try:
             for trouble in cluster.start(say).failures.values():
                 say(f"continuing without one metaserver: {trouble.message}")
@@ -103,7 +103,7 @@ def use_cluster(folder: Path, mount_point: Path, say: Say) -> Iterator[Cluster]:
     try:
         yield cluster
     finally:
-        with locked(folder, say):
+        with locked(directory, say):
             record.unlink(missing_ok=True)
             stop_if_unused(cluster, say)
 

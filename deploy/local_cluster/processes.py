@@ -17,7 +17,7 @@ from typing import NamedTuple
 from ...fs import linux
 from ...fs.ports.clock import RealClock
 from ..exits import Exit, Failure
-from .folder import CLUSTER_FILE, Say, os_failures
+from .cluster_directory import CLUSTER_FILE, Say, os_failures
 
 START_TIMEOUT_MS = 60_000
 STOP_TIMEOUT_MS = 60_000
@@ -42,17 +42,17 @@ class Spawned(NamedTuple):
 
 
 def spawn(
-    arguments: list[str], folder: Path, log: Path, *, keep: Iterable[int] = ()
+    arguments: list[str], directory: Path, log: Path, *, keep: Iterable[int] = ()
 ) -> subprocess.Popen[bytes]:
     """Start ``tidefs ARGUMENTS`` in a new session, with its output appended to ``log``.
 
-    It runs in ``folder``, by which ``is_server_process`` identifies it. ``keep``: descriptors that
-    it inherits.
+    It runs in ``directory``, by which ``is_server_process`` identifies it. ``keep``: descriptors
+    that it inherits.
     """
-    with os_failures(folder), log.open("ab") as output:
+    with os_failures(directory), log.open("ab") as output:
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", "tidefs.deploy", *arguments],
-            cwd=folder,
+            cwd=directory,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -63,72 +63,72 @@ def spawn(
     return process
 
 
-def spawn_server(role: str, name: str, folder: Path) -> Spawned:
-    """Start a server with the ``config.toml`` in its folder, and write its process id there."""
-    ready, log, config = folder / "ready", folder / "log", folder / "config.toml"
-    with os_failures(folder):
+def spawn_server(role: str, name: str, directory: Path) -> Spawned:
+    """Start a server with the ``config.toml`` in its directory, and write its process id there."""
+    ready, log, config = directory / "ready", directory / "log", directory / "config.toml"
+    with os_failures(directory):
         ready.unlink(missing_ok=True)
         log_start_bytes = log.stat().st_size if log.exists() else 0
-    process = spawn([role, "--config", str(config)], folder, log)
-    with os_failures(folder):
-        (folder / "pid").write_text(f"{process.pid}\n")
+    process = spawn([role, "--config", str(config)], directory, log)
+    with os_failures(directory):
+        (directory / "pid").write_text(f"{process.pid}\n")
     # Popen returns during execve(2), possibly before /proc shows the new command line.
     began = now_ns()
     while process.poll() is None and elapsed_ms(began) < EXEC_TIMEOUT_MS:
-        if is_server_process(process.pid, role, folder):
+        if is_server_process(process.pid, role, directory):
             break
         wait_for_end([process.pid], 1)
     return Spawned(name, process, ready, log, log_start_bytes)
 
 
-def pid_of_server(role: str, folder: Path) -> int | None:
-    """The process id of the server in ``folder``; None when it does not run."""
+def pid_of_server(role: str, directory: Path) -> int | None:
+    """The process id of the server in ``directory``; None when it does not run."""
     try:
-        pid = int((folder / "pid").read_text())
+        pid = int((directory / "pid").read_text())
     except (FileNotFoundError, NotADirectoryError, ValueError):
         return None
     except OSError as error:
         raise Failure(Exit.LACKING, f"{error.filename}: {error.strerror}") from None
-    return pid if is_server_process(pid, role, folder) else None
+    return pid if is_server_process(pid, role, directory) else None
 
 
-def has_pid_file(folder: Path) -> bool:
-    """Whether the server in ``folder`` was started, and no command has stopped it since."""
-    return (folder / "pid").exists()
+def has_pid_file(directory: Path) -> bool:
+    """Whether the server in ``directory`` was started, and no command has stopped it since."""
+    return (directory / "pid").exists()
 
 
-def remove_pid_file(folder: Path) -> None:
-    """Record that the server in ``folder`` was stopped on purpose."""
-    with os_failures(folder), suppress(FileNotFoundError, NotADirectoryError):
-        (folder / "pid").unlink()
+def remove_pid_file(directory: Path) -> None:
+    """Record that the server in ``directory`` was stopped on purpose."""
+    with os_failures(directory), suppress(FileNotFoundError, NotADirectoryError):
+        (directory / "pid").unlink()
 
 
-def adopt_server(role: str, folder: Path) -> int | None:
+def adopt_server(role: str, directory: Path) -> int | None:
     """Find a server whose starter was killed before it wrote the process id, and write that.
 
     Failure(BUSY) when the process still runs in a directory that was moved or removed: a second
     process would have the same server id.
     """
-    for pid in pids_serving(role, folder / "config.toml"):
+    for pid in pids_serving(role, directory / "config.toml"):
         try:
             if os.getsid(pid) != pid or Path(f"/proc/{pid}").stat().st_uid != os.geteuid():
                 continue  # a child of a server, or a process of another user
         except (ProcessLookupError, FileNotFoundError):
             continue
-        if not is_server_process(pid, role, folder):
+        if not is_server_process(pid, role, directory):
             raise Failure(
                 Exit.BUSY,
-                f"process {pid} still runs in a directory that was moved or removed from {folder}:"
-                f" end it with `kill {pid}`",
+                f"process {pid} still runs in a directory that was moved or removed from"
+                f" {directory}: end it with `kill {pid}`",
             )
-        with os_failures(folder):
-            (folder / "pid").write_text(f"{pid}\n")
+        with os_failures(directory):
+            (directory / "pid").write_text(f"{pid}\n")
         return pid
     return None
 
 
-def is_server_process(pid: int, role: str, folder: Path) -> bool:
-    """Whether ``pid`` is the server with this role that runs in ``folder``."""
+def is_server_process(pid: int, role: str, directory: Path) -> bool:
+    """Whether ``pid`` is the server with this role that runs in ``directory``."""
     proc = Path(f"/proc/{pid}")
     try:
         words = (proc / "cmdline").read_bytes().split(b"\0")
@@ -137,10 +137,10 @@ def is_server_process(pid: int, role: str, folder: Path) -> bool:
     if b"tidefs.deploy" not in words or role.encode() not in words:
         return False
     try:
-        return (proc / "cwd").samefile(folder)
+        return (proc / "cwd").samefile(directory)
     except PermissionError:
         # Of another user's process only the command line is visible.
-        return os.fsencode(folder / "config.toml") in words
+        return os.fsencode(directory / "config.toml") in words
     except OSError:
         return False
 
@@ -155,7 +155,7 @@ def serves(pid: int, role: str, config: Path) -> bool:
 
 
 def pids_serving(role: str, config: Path) -> list[int]:
-    """All such processes, even if the folder with their process id was deleted."""
+    """All such processes, even if the directory with their process id was deleted."""
     pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
     return [pid for pid in pids if serves(pid, role, config)]
 
@@ -220,11 +220,11 @@ def _reason(one: Spawned) -> str:
     return f"{line}; its log is {one.log}"
 
 
-def cause_of_end(folder: Path, child: Spawned | None) -> str:
-    """Why the server in ``folder`` has ended. Only its parent, which has ``child``, can know."""
+def cause_of_end(directory: Path, child: Spawned | None) -> str:
+    """Why the server in ``directory`` has ended. Only its parent, which has ``child``, can know."""
     code = None if child is None else child.process.poll()
     if child is None or code is None:
-        return f"the process has ended; its log is {folder / 'log'}"
+        return f"the process has ended; its log is {directory / 'log'}"
     if code < 0:
         return f"signal {-code}, {signal.strsignal(-code)}; its log is {child.log}"
     return f"exit code {code}: {_reason(child)}"

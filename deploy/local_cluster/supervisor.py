@@ -22,10 +22,10 @@ from ...fs.errors import TideError
 from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import Clock
 from ..exits import Exit, Failure
-from . import data_folders
+from . import data_directories
 from .cluster import Cluster, open_cluster
+from .cluster_directory import LOCK_FILE, Say, locked, locked_if_free, os_failures
 from .cluster_file import Member
-from .folder import LOCK_FILE, Say, locked, locked_if_free, os_failures
 from .mount_refs import clear_keep_running, keeps_running
 from .processes import START_TIMEOUT_MS, Spawned, adopt_server, cause_of_end, has_pid_file
 from .supervisor_state import (
@@ -73,7 +73,7 @@ class Supervisor:
 
     def __init__(self, cluster: Cluster, clock: Clock, say: Say) -> None:
         self.cluster = cluster
-        self._directory = cluster.folder
+        self._directory = cluster.directory
         self._clock = clock
         self._say = say
         self._servers: dict[int, _Server] = {}
@@ -146,7 +146,7 @@ class Supervisor:
         return "; ".join([words, *map(self.cluster.fenced_message, fenced)])
 
     def _is_fenced(self, member: Member) -> bool:
-        return data_folders.is_fenced(self.cluster.member_folder(member))
+        return data_directories.is_fenced(self.cluster.member_directory(member))
 
     def _server(self, member: Member) -> _Server:
         return self._servers.setdefault(member.server, _Server())
@@ -176,7 +176,7 @@ class Supervisor:
         if server.pid != pid:
             self._say(f"adopted {member.name} (pid {pid})")
             server.pid, server.child, server.started_ms, server.ready_ms = pid, None, now_ms, None
-        if server.ready_ms is None and (self.cluster.member_folder(member) / "ready").exists():
+        if server.ready_ms is None and (self.cluster.member_directory(member) / "ready").exists():
             server.ready_ms = now_ms
         if server.ready_ms is not None or now_ms - server.started_ms > START_TIMEOUT_MS:
             server.has_settled = True
@@ -188,7 +188,7 @@ class Supervisor:
     def _should_run(self, member: Member) -> bool:
         if self._is_fenced(member):
             return False
-        return not self._is_paused or has_pid_file(self.cluster.member_folder(member))
+        return not self._is_paused or has_pid_file(self.cluster.member_directory(member))
 
     def _is_due(self, member: Member) -> bool:
         return self._should_run(member) and self._now_ms() >= self._server(member).retry_ms
@@ -212,7 +212,7 @@ class Supervisor:
                 self._start(member)
 
     def _note_end(self, member: Member) -> None:
-        server, directory = self._server(member), self.cluster.member_folder(member)
+        server, directory = self._server(member), self.cluster.member_directory(member)
         child = server.child
         server.pid, server.child, server.ready_ms = 0, None, None
         if self._is_fenced(member):
@@ -226,8 +226,8 @@ class Supervisor:
     def _start(self, member: Member) -> None:
         cluster, server = self.cluster, self._server(member)
         try:
-            data_folders.move_into_place(self._directory, cluster.file.of(METASERVER))
-            if pid := adopt_server(member.role, cluster.member_folder(member)):
+            data_directories.move_into_place(self._directory, cluster.file.of(METASERVER))
+            if pid := adopt_server(member.role, cluster.member_directory(member)):
                 self._note_running(member, pid)
                 return
             cluster.check_address()

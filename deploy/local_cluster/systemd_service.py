@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..exits import Exit, Failure
 from .cluster import open_cluster, resolved
-from .folder import CLUSTER_FILE, os_failures, write_safely
+from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 from .systemd_unit import MARKER, can_execute, unit_name, unit_text
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
@@ -17,7 +17,7 @@ UNIT_DIRECTORY = Path("/etc/systemd/system")
 
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit; returns what to tell the administrator."""
-    directory = open_cluster(directory).folder
+    directory = open_cluster(directory).directory
     path = unit_directory / unit_name(directory)
     _check_ours(path)
     if not can_execute(sys.executable):

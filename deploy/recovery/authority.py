@@ -17,7 +17,7 @@ from ...fs.tls.signatures import certificates_in, has_signed, is_key_of, sign
 from ...metaserver.state.new_authority import AuthorityChoice
 from ...metaserver.state.tables.catalog import Tables
 from ..local_cluster.access import write_secrets
-from ..local_cluster.folder import os_failures
+from ..local_cluster.cluster_directory import os_failures
 
 _COMPLETED = (
     "The interrupted replacement of the certificate authority is completed, as with --force."

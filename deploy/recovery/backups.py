@@ -28,7 +28,7 @@ from ..admin.target import Target
 from ..console import count, say
 from ..exits import Exit, Failure, failure_of
 from ..fsck.progress import Progress
-from ..local_cluster.folder import os_failures
+from ..local_cluster.cluster_directory import os_failures
 
 ATTEMPTS = 5
 RETRY_S = 1
@@ -110,7 +110,7 @@ def create(target: Target, path: Path) -> Backup:
         backup = await verify(partial)
         disk = RealDisk(str(path.parent))
         disk.rename(partial.name, path.name)
-        await disk.sync_folder("")
+        await disk.sync_directory("")
         await _record(observer)
         return backup._replace(path=path)
 

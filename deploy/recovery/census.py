@@ -66,12 +66,12 @@ def addresses_of(places: Iterable[ServerPlace]) -> list[str]:
 def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Way]:
     """A way to the cluster with a temporary identity from its authority, if it has one."""
     with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
-        folder = Path(name)
+        directory = Path(name)
         if authority is not None:
             key, speaker = new_key(), Speaker(cluster, CLIENT, OWNER)
-            keep_identity(folder, issue(Authority(*authority), speaker, public_half(key)), key)
-            write_secrets(folder / IDENTITY, [(AUTHORITY, authority[0])])
-        yield Way(cluster, folder / IDENTITY)
+            keep_identity(directory, issue(Authority(*authority), speaker, public_half(key)), key)
+            write_secrets(directory / IDENTITY, [(AUTHORITY, authority[0])])
+        yield Way(cluster, directory / IDENTITY)
 
 
 async def answers_strangers(address: str) -> bool:

@@ -16,7 +16,7 @@ from ...fs.rpc.handshake import Identity
 from ..console import say
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import DATA
+from ..local_cluster.data_directories import DATA
 
 _TABLE_FILE = "config.disks"
 """The copy of the disk table beside ``config.toml``."""
@@ -35,11 +35,11 @@ def chunkserver_term(cluster: Cluster) -> int:
 
 
 async def _term(cluster: Cluster, member: Member) -> int:
-    folder = cluster.member_folder(member)
+    directory = cluster.member_directory(member)
     identity = Identity(cluster.file.cluster, CHUNKSERVER, member.server)
-    disks = {_Directory(folder / DATA)}
-    for directory, name in ((folder, _TABLE_FILE), (folder / DATA, TABLE)):
-        if table := await read_table(RealDisk(str(directory)), name, identity):
+    disks = {_Directory(directory / DATA)}
+    for searched, name in ((directory, _TABLE_FILE), (directory / DATA, TABLE)):
+        if table := await read_table(RealDisk(str(searched)), name, identity):
             disks |= {_Directory(Path(one.path)) for one in table.disks if one.path}
     try:
         return await ServerFiles(lambda: list(disks)).read_highest(TERM) or 0

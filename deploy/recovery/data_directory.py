@@ -18,7 +18,7 @@ from ...metaserver.state.machine import State
 from ...metaserver.state.new_authority import AuthorityChoice
 from ...metaserver.state.new_history import Founding
 from ...metaserver.storage import founding
-from ...metaserver.storage.data_folder import open_folder
+from ...metaserver.storage.data_directory import open_directory
 from ...metaserver.storage.fence_mark import check_not_fenced
 from ...metaserver.storage.recovery import Recovered, recover
 from ...metaserver.storage.store import Store
@@ -47,7 +47,7 @@ class DataDirectory:
 
     async def inspect(self) -> Inspected:
         """TideError: it is unformatted, damaged or fenced."""
-        founders = await open_folder(self._disk, self._identity, self._path, self._own)
+        founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
             oplog, state = found.oplog, found.state
             later = [one for at, one in oplog.configurations if at > state.totals.applied_index]

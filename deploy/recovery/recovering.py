@@ -16,11 +16,11 @@ from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_folders import DATA, is_fenced
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked
+from ..local_cluster.data_directories import DATA, is_fenced
 from ..local_cluster.processes import START_TIMEOUT_MS
-from . import directory
+from . import local_members
 from .authority import Keys
 from .census import Survivor, addresses_of, as_owner, find_running
 from .chunkserver_terms import chunkserver_term
@@ -29,11 +29,11 @@ from .data_directory import DataDirectory
 POLL_S = 0.1
 
 
-def recover_directory(folder: Path, *, yes: bool) -> list[str]:
+def recover_directory(directory: Path, *, yes: bool) -> list[str]:
     """Recover from the newest metaserver in the directory of a cluster, and start it."""
-    folder = open_cluster(folder).folder
-    with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
-        cluster = open_cluster(folder)
+    directory = open_cluster(directory).directory
+    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+        cluster = open_cluster(directory)
         members = {member.server: member for member in cluster.file.of(METASERVER)}
         survivors = _survivors(cluster)
         chosen = _newest(cluster, [one for one in survivors if one.server in members])
@@ -47,11 +47,11 @@ def recover_directory(folder: Path, *, yes: bool) -> list[str]:
             former = [*map(cluster.place, members.values()), *_places(survivors)]
             former += cluster.remote_members()
             known_term = max(chunkserver_term(cluster), *(one.term for one in survivors))
-            data, keys = directory.directory_of(cluster, member), directory.keys_of(cluster)
+            data, keys = local_members.directory_of(cluster, member), local_members.keys_of(cluster)
             term, changes = trio.run(data.recover, former, known_term, keys)
             done = [f"{member.name} is the only member of a new group, in term {term}", *changes]
-        done += directory.start_alone(cluster, member)
-    return [*done, *directory.next_steps(cluster, member)]
+        done += local_members.start_alone(cluster, member)
+    return [*done, *local_members.next_steps(cluster, member)]
 
 
 def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> list[str]:
@@ -99,7 +99,7 @@ async def _wait_started(cluster: Cluster) -> None:
     with trio.move_on_after(START_TIMEOUT_MS / 1000):
         while True:
             running = names.intersection(cluster.running())
-            if all((cluster.folder_of(name) / "ready").exists() for name in running):
+            if all((cluster.directory_of(name) / "ready").exists() for name in running):
                 return
             await trio.sleep(POLL_S)
 
@@ -109,9 +109,11 @@ def _survivors(cluster: Cluster) -> list[Survivor]:
     trio.run(_wait_started, cluster)
     running, stopped = cluster.running(), []
     for member in cluster.file.of(METASERVER):
-        if member.name not in running and directory.has_data(cluster, member):
+        if member.name not in running and local_members.has_data(cluster, member):
             try:
-                stopped.append(trio.run(directory.directory_of(cluster, member).inspect).survivor)
+                stopped.append(
+                    trio.run(local_members.directory_of(cluster, member).inspect).survivor
+                )
             except TideError as error:
                 if error.code not in (Code.CORRUPT, Code.FOREIGN_FOLDER):
                     raise
@@ -128,18 +130,18 @@ def _places(survivors: Sequence[Survivor]) -> list[ServerPlace]:
 
 def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
     if not local:
-        for folder in map(cluster.member_folder, cluster.file.of(METASERVER)):
-            if is_fenced(folder):
+        for directory in map(cluster.member_directory, cluster.file.of(METASERVER)):
+            if is_fenced(directory):
                 raise Failure(
                     Exit.FOREIGN,
-                    f"{folder.name} is fenced, because a recovery or a restore has replaced its"
+                    f"{directory.name} is fenced, because a recovery or a restore has replaced its"
                     " group: use `tidefs cluster rejoin`. Only if that new group is gone for good,"
-                    f" delete {folder / DATA / fence_mark.PATH} and repeat this command",
+                    f" delete {directory / DATA / fence_mark.PATH} and repeat this command",
                 )
         raise Failure(
             Exit.FOREIGN,
-            f"no metaserver in {cluster.folder} has usable data: run this command on the machine of"
-            " a surviving metaserver, or use `tidefs backup restore`",
+            f"no metaserver in {cluster.directory} has usable data: run this command on the machine"
+            " of a surviving metaserver, or use `tidefs backup restore`",
         )
     newest = local[0]
     for one in local:

@@ -27,8 +27,8 @@ from ..console import count, say
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, locked, os_failures
-from . import directory
+from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked, os_failures
+from . import local_members
 from .authority import trusted_in
 from .census import answers_strangers
 from .chunkserver_terms import chunkserver_term
@@ -41,12 +41,14 @@ _OTHER_AUTHORITY = [
 ]
 
 
-def rejoin(folder: Path, addresses: Sequence[str], token: Token | None, *, yes: bool) -> list[str]:
+def rejoin(
+    directory: Path, addresses: Sequence[str], token: Token | None, *, yes: bool
+) -> list[str]:
     """Retire the former metaservers of a directory, and restart its chunkservers for the group at
     these addresses. ``token``: for a machine that the group does not accept."""
-    folder = open_cluster(folder).folder
-    with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
-        cluster = open_cluster(folder)
+    directory = open_cluster(directory).directory
+    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+        cluster = open_cluster(directory)
         if token is None:
             leader = _check_accepted(cluster, addresses)
         else:
@@ -55,14 +57,14 @@ def rejoin(folder: Path, addresses: Sequence[str], token: Token | None, *, yes: 
         chunkservers = cluster.file.of(CHUNKSERVER)
         if not chunkservers:
             _renew_machine(cluster, addresses)
-        directory.remember_only(cluster, leader.configuration.places)
+        local_members.remember_only(cluster, leader.configuration.places)
         file = replace(cluster.file.with_members(chunkservers), elsewhere=list(addresses))
-        kept = directory.change_metaservers(cluster, file)
-        directory.start(cluster)
+        kept = local_members.change_metaservers(cluster, file)
+        local_members.start(cluster)
     running = count(len(chunkservers), "chunkserver runs", "chunkservers run")
-    lines = [*kept, f"{folder}: {running} for the group at {', '.join(addresses)}"]
+    lines = [*kept, f"{directory}: {running} for the group at {', '.join(addresses)}"]
     if cluster.file.address and kept:
-        lines.append(f"to have a metaserver here again:  tidefs cluster prepare {folder}")
+        lines.append(f"to have a metaserver here again:  tidefs cluster prepare {directory}")
     return lines
 
 
@@ -94,10 +96,10 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
             " backup, or has another certificate authority"
         )
     else:
-        key = trusted_in(cluster.folder / access.ACCESS).key
+        key = trusted_in(cluster.directory / access.ACCESS).key
         if not key or any(is_key_of(one, key) for one in trusted_in(cluster.identity).authorities):
             return leader
-        why = f"{cluster.folder} has the key of a certificate authority that was replaced"
+        why = f"{cluster.directory} has the key of a certificate authority that was replaced"
     words = [server_name(ServerId(one.server)) for one in cluster.file.of(CHUNKSERVER)]
     has_metaserver = bool(cluster.file.of(METASERVER)) or not words
     words += ["--metaserver"] * has_metaserver
@@ -111,14 +113,14 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
 
 def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     """Renew the identity of an invited machine that has no server left to do that."""
-    machine = cluster.folder / access.ACCESS / cluster.file.cluster
+    machine = cluster.directory / access.ACCESS / cluster.file.cluster
     if not machine.exists():
         return
     network = IdentityNetwork(access.real_ports(), IdentityFiles(machine, machine))
     for address in addresses:
         if refusal := trio.run(network.renew_anonymously, address):
             raise refusal
-    access.take_over(cluster.folder, cluster.file.cluster)
+    access.take_over(cluster.directory, cluster.file.cluster)
 
 
 def _use_token(
@@ -127,7 +129,7 @@ def _use_token(
     """Replace all identities in the directory by those of an invited machine; returns the leader.
     Nothing in the directory changes before the group has issued all of them."""
     name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
-    keys, ports = cluster.folder / access.ACCESS, access.real_ports()
+    keys, ports = cluster.directory / access.ACCESS, access.real_ports()
     before = trusted_in(keys)
     known = [fingerprint(one)[:FINGERPRINT_BYTES] for one in before.authorities]
     if known != [token.fingerprint] or before.is_pinned:
@@ -138,7 +140,7 @@ def _use_token(
         if enrolled.cluster != name or not wanted <= set(enrolled.servers):
             raise Failure(
                 Exit.USAGE,
-                f"this token is not for the servers in {cluster.folder}: `tidefs cluster rejoin`"
+                f"this token is not for the servers in {cluster.directory}: `tidefs cluster rejoin`"
                 " without a token prints the command that makes one",
             )
         machine = Path(temporary) / name
@@ -149,7 +151,7 @@ def _use_token(
         ]
         files = [(path.name, path.read_bytes()) for path in sorted(machine.iterdir())]
     cluster.stop(say, kill=True)
-    with os_failures(cluster.folder):
+    with os_failures(cluster.directory):
         if before.key:  # it may be the last copy
             former = [(AUTHORITY, b"".join(before.authorities)), (AUTHORITY_KEY, before.key)]
             access.write_secrets(keys / "removed", former)
@@ -157,9 +159,9 @@ def _use_token(
         for place in (keys, keys / name, cluster.identity):
             (place / PINS).unlink(missing_ok=True)
         access.write_secrets(keys / name, files)
-        access.take_over(cluster.folder, name)
+        access.take_over(cluster.directory, name)
         for member, identity in zip(chunkservers, issued, strict=True):
-            access.keep_identity(cluster.member_folder(member), *identity)
+            access.keep_identity(cluster.member_directory(member), *identity)
     return leader
 
 
@@ -170,8 +172,8 @@ def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
         if member.server in members:
             raise Failure(
                 Exit.USAGE,
-                f"{member.name} in {cluster.folder} is a member of that group, so this machine need"
-                " not rejoin",
+                f"{member.name} in {cluster.directory} is a member of that group, so this machine"
+                " need not rejoin",
             )
     if leader.term < max(FIRST_TERM, chunkserver_term(cluster)):
         raise Failure(

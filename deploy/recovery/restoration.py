@@ -13,11 +13,11 @@ from ...metaserver.config import MetaserverConfig
 from ..confirmation import confirm
 from ..console import say
 from ..exits import Exit, Failure
-from ..local_cluster import data_folders
-from ..local_cluster.cluster import Cluster, free_ports, make_folder, open_cluster, resolved
+from ..local_cluster import data_directories
+from ..local_cluster.cluster import Cluster, free_ports, make_directory, open_cluster, resolved
+from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, find_cluster, locked
 from ..local_cluster.cluster_file import FORMAT_VERSION, ClusterFile, Member, new_server_id, write
-from ..local_cluster.folder import MEMBERS_LOCK_FILE, find_cluster, locked
-from . import directory
+from . import local_members
 from .authority import Decision, Keys
 from .backups import Backup, time_of_day
 from .census import addresses_of, as_owner, find_running
@@ -39,24 +39,24 @@ class Options(NamedTuple):
     yes: bool
 
 
-def restore_directory(backup: Backup, folder: Path, address: str, options: Options) -> list[str]:
+def restore_directory(backup: Backup, directory: Path, address: str, options: Options) -> list[str]:
     """Restore into the directory of a cluster or into a new one, and start its servers."""
-    folder = resolved(folder)
-    exists = find_cluster(folder)
-    cluster = open_cluster(folder) if exists else _new_cluster(backup, folder, address)
+    directory = resolved(directory)
+    exists = find_cluster(directory)
+    cluster = open_cluster(directory) if exists else _new_cluster(backup, directory, address)
     _check_directory(backup, cluster, address)
     _check_all_lost(backup, cluster.metaserver_addresses())
-    decision = _agree(backup, directory.keys_of(cluster), options)
-    with locked(make_folder(folder), say):
-        if not find_cluster(folder):
-            write(folder, cluster.file)  # from now on it is a directory that has lost its data
-    with locked(folder, say, MEMBERS_LOCK_FILE), locked(folder, say):
-        cluster = open_cluster(folder)
+    decision = _agree(backup, local_members.keys_of(cluster), options)
+    with locked(make_directory(directory), say):
+        if not find_cluster(directory):
+            write(directory, cluster.file)  # from now on it is a directory that has lost its data
+    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+        cluster = open_cluster(directory)
         _check_directory(backup, cluster, address)
         member = _new_member(cluster)
-        data_folders.remove_unused(folder, [])
+        data_directories.remove_unused(directory, [])
         data = DataDirectory(
-            str(data_folders.make_new(folder, member.server)),
+            str(data_directories.make_new(directory, member.server)),
             cluster.file.cluster,
             cluster.place(member),
         )
@@ -66,10 +66,10 @@ def restore_directory(backup: Backup, folder: Path, address: str, options: Optio
         term = trio.run(data.restore, backup, former, chunkserver_term(cluster), choice)
         if choice is not None:
             cluster.stop(say, kill=True)
-            directory.keys_of(cluster).install(choice)
-        kept = directory.start_alone(cluster, member)
+            local_members.keys_of(cluster).install(choice)
+        kept = local_members.start_alone(cluster, member)
     done = f"{member.name} has the restored metadata, as a new group of one in term {term}"
-    return [done, *kept, *directory.next_steps(cluster, member)]
+    return [done, *kept, *local_members.next_steps(cluster, member)]
 
 
 def restore_configured(
@@ -109,7 +109,7 @@ def _agree(backup: Backup, keys: Keys | None, options: Options) -> Decision | No
     return decision
 
 
-def _new_cluster(backup: Backup, folder: Path, address: str) -> Cluster:
+def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
     """A cluster without chunkservers, not written yet. If a metaserver had this address, it gets
     the same port, so that chunkservers and mounts find it."""
     is_closed = backup.tables.accesses.authority() is not None
@@ -127,7 +127,7 @@ def _new_cluster(backup: Backup, folder: Path, address: str) -> Cluster:
     file = ClusterFile(
         FORMAT_VERSION, backup.header.cluster, 1, [member], secured=is_closed, address=address
     )
-    return Cluster(folder, directory.with_sole_metaserver(Cluster(folder, file), member))
+    return Cluster(directory, local_members.with_sole_metaserver(Cluster(directory, file), member))
 
 
 def _new_member(cluster: Cluster) -> Member:
@@ -147,26 +147,26 @@ def _check_cluster(backup: Backup, cluster: str, where: object) -> None:
 
 
 def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
-    folder, file = cluster.folder, cluster.file
-    _check_cluster(backup, file.cluster, folder)
+    directory, file = cluster.directory, cluster.file
+    _check_cluster(backup, file.cluster, directory)
     if address and address != file.address:
         raise Failure(
-            Exit.USAGE, f"--address {address}: the servers in {folder} have another one; omit it"
+            Exit.USAGE, f"--address {address}: the servers in {directory} have another one; omit it"
         )
     for member in file.of(METASERVER):
-        if directory.has_data(cluster, member):
+        if local_members.has_data(cluster, member):
             raise Failure(
                 Exit.BUSY,
-                f"{member.name} in {folder} still has its data, which may be newer than the backup:"
-                " use `tidefs up` or `tidefs cluster recover`. If the data is unusable, or is from"
-                f" an older backup: run `tidefs down {folder} --force`, move"
-                f" {directory.data_of(cluster, member)} away, and repeat this command",
+                f"{member.name} in {directory} still has its data, which may be newer than the"
+                " backup: use `tidefs up` or `tidefs cluster recover`. If the data is unusable, or"
+                f" is from an older backup: run `tidefs down {directory} --force`, move"
+                f" {local_members.data_of(cluster, member)} away, and repeat this command",
             )
     if (backup.tables.accesses.authority() is not None) != file.secured:
         raise Failure(
             Exit.FOREIGN,
-            f"only one of {folder} and {backup.path} has a certificate authority: use a backup that"
-            " was made after the cluster was closed, or restore into a new directory",
+            f"only one of {directory} and {backup.path} has a certificate authority: use a backup"
+            " that was made after the cluster was closed, or restore into a new directory",
         )
 
 

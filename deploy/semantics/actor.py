@@ -67,27 +67,27 @@ class Link(Protocol):
 
 
 class Actor:
-    """Works in ``folder``, the folder of the test as this mount shows it."""
+    """Works in ``directory``, the directory of the test as this mount shows it."""
 
-    def __init__(self, who: int, folder: Path, files: tuple[File, ...], link: Link) -> None:
+    def __init__(self, who: int, directory: Path, files: tuple[File, ...], link: Link) -> None:
         self._who = who
-        self._path = folder
+        self._path = directory
         self._link = link
-        self._folder = -1
+        self._directory = -1
         self._block_bytes = {file.name: file.block_bytes for file in files}
         self._open: dict[str, int] = {}
         self._maps: dict[str, mmap.mmap] = {}
 
     def prepare(self, files: tuple[File, ...]) -> None:
-        """Make the folder and the files that exist before the first step."""
+        """Make the directory and the files that exist before the first step."""
         self._path.mkdir()
         for file in files:
             block = contents.block(file.word, file.block_bytes)
             (self._path / file.name).write_bytes(block * file.blocks)
 
     def enter(self) -> None:
-        """Open the folder, so that a step looks up only its own name and not a whole path."""
-        self._folder = os.open(self._path, os.O_PATH | os.O_DIRECTORY)
+        """Open the directory, so that a step looks up only its own name and not a whole path."""
+        self._directory = os.open(self._path, os.O_PATH | os.O_DIRECTORY)
 
     def do(self, action: Action) -> str:
         """Carry out an action; returns what it saw, or the reason why a call failed."""
@@ -101,14 +101,14 @@ class Actor:
         for mapping in self._maps.values():
             mapping.close()
         self._maps.clear()
-        for descriptor in (*self._open.values(), self._folder):
+        for descriptor in (*self._open.values(), self._directory):
             with suppress(OSError):
                 os.close(descriptor)
         self._open.clear()
-        self._folder = -1
+        self._directory = -1
 
     def _opened(self, name: str, flags: int) -> int:
-        return os.open(name, flags, 0o644, dir_fd=self._folder)
+        return os.open(name, flags, 0o644, dir_fd=self._directory)
 
     def _do(self, action: Action) -> str:
         match action:
@@ -129,12 +129,12 @@ class Actor:
         match action:
             case Look(name):
                 try:
-                    os.stat(name, dir_fd=self._folder)
+                    os.stat(name, dir_fd=self._directory)
                 except FileNotFoundError:
                     return "absent"
                 return "there"
             case Size(name):
-                size = os.stat(name, dir_fd=self._folder).st_size / self._block_bytes[name]
+                size = os.stat(name, dir_fd=self._directory).st_size / self._block_bytes[name]
                 return f"{size:g} block{'' if size == 1 else 's'}"
             case Create(name):
                 flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -150,11 +150,11 @@ class Actor:
             case Rename(old, new_name):
                 self._rename(old, new_name)
             case Delete(name):
-                os.unlink(name, dir_fd=self._folder)
+                os.unlink(name, dir_fd=self._directory)
         return ""
 
     def _rename(self, old: str, new: str) -> None:
-        os.rename(old, new, src_dir_fd=self._folder, dst_dir_fd=self._folder)
+        os.rename(old, new, src_dir_fd=self._directory, dst_dir_fd=self._directory)
 
     def _do_to_open_file(self, action: Open | Close | Write | Read | Sync | Append | AddOne) -> str:
         name = action.file

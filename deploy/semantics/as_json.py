@@ -24,8 +24,10 @@ def _result(result: Result) -> dict[str, Any]:
         "source": result.test.source,
         "mode": result.mode,
         "judged_as": result.judge,
-        "allowed": [one.name for one in result.test.outcomes if one.name in result.promise.allowed],
-        "because": result.promise.because,
+        "allowed": [
+            one.name for one in result.test.outcomes if one.name in result.guarantee.allowed
+        ],
+        "because": result.guarantee.because,
         "observed": result.counts,
         "forbidden": result.forbidden,
         "skipped": result.skipped or None,

@@ -12,7 +12,7 @@ from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.target import observer_of, way_to
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
-from ..local_cluster.folder import Say, locked
+from ..local_cluster.cluster_directory import Say, locked
 from ..local_cluster.processes import pid_of_server, wait_for_end
 
 KILL_EVERY_MS = 4_000
@@ -83,18 +83,18 @@ class LeaderKills:
         server = run_with_client(way_to(self._cluster), ask)
         for member in self._cluster.file.members:
             if member.server == server:
-                pid = pid_of_server(member.role, self._cluster.member_folder(member))
+                pid = pid_of_server(member.role, self._cluster.member_directory(member))
                 if pid is not None:
                     return member.name, pid
         raise Failure(
             Exit.WRONG,
-            f"the leader does not run in {self._cluster.folder}: see `tidefs cluster status`",
+            f"the leader does not run in {self._cluster.directory}: see `tidefs cluster status`",
         )
 
     def _bring_back(self, name: str) -> None:
-        folder = self._cluster.folder
+        directory = self._cluster.directory
         try:
-            with locked(folder, self._say):
-                open_cluster(folder).start(lambda text: None, only=[name])
+            with locked(directory, self._say):
+                open_cluster(directory).start(lambda text: None, only=[name])
         except (Failure, TideError) as error:
             self._trouble = error

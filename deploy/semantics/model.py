@@ -27,7 +27,7 @@ class Outcome(NamedTuple):
     example: Seen
 
 
-class Promise(NamedTuple):
+class Guarantee(NamedTuple):
     """The outcomes that a mode allows, and the sentence of docs/semantics.md that says so."""
 
     allowed: frozenset[str]
@@ -37,9 +37,9 @@ class Promise(NamedTuple):
 class Litmus(NamedTuple):
     """One test.
 
-    ``outcomes`` begin with that of a local disk, and end with the most different one. ``promises``
-    has an entry for each mode in which the test can be done. A test with ``repeats`` is a race. The
-    steps ``before`` the program are not shown but summarised.
+    ``outcomes`` begin with that of a local disk, and end with the most different one.
+    ``guarantees`` has an entry for each mode in which the test can be done. A test with ``repeats``
+    is a race. The steps ``before`` the program are not shown but summarised.
     """
 
     name: str
@@ -50,7 +50,7 @@ class Litmus(NamedTuple):
     program: tuple[Part, ...]
     outcomes: tuple[Outcome, ...]
     classify: Callable[[Seen], str]
-    promises: Mapping[str, Promise]
+    guarantees: Mapping[str, Guarantee]
     repeats: int = 1
     kills: bool = False
     before: tuple[Step, ...] = ()
@@ -112,8 +112,8 @@ class Result(NamedTuple):
     skipped: str = ""
 
     @property
-    def promise(self) -> Promise:
-        return self.test.promises[self.judge]
+    def guarantee(self) -> Guarantee:
+        return self.test.guarantees[self.judge]
 
     @property
     def counts(self) -> dict[str, int]:
@@ -125,7 +125,7 @@ class Result(NamedTuple):
     @property
     def forbidden(self) -> list[str]:
         """Outcomes that occurred and are not allowed."""
-        return [name for name in self.counts if name not in self.promise.allowed]
+        return [name for name in self.counts if name not in self.guarantee.allowed]
 
     @property
     def telling(self) -> Run | None:

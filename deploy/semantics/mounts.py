@@ -18,18 +18,18 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
-from ..local_cluster.folder import Say
+from ..local_cluster.cluster_directory import Say
 from .interruption import interruption
 from .lanes import Lane
 from .own_commands import command, failure_of
 from .runner import Mounts
 from .steps import NAMES
 
-FOLDER_PREFIX = "tidefs-semantics-"
-"""The beginning of the name of the tests' folder in the root of the file system."""
+DIRECTORY_PREFIX = "tidefs-semantics-"
+"""The beginning of the name of the tests' directory in the root of the file system."""
 
 CACHE = "cache"
-"""The folder for cached files, beside the mount points."""
+"""The directory for cached files, beside the mount points."""
 
 REMOVAL_MAX_S = 30
 
@@ -38,11 +38,11 @@ _randomness = RealRandomness()
 
 @contextmanager
 def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
-    """``count`` mounts of SOURCE, with a new folder in the root of the file system.
+    """``count`` mounts of SOURCE, with a new directory in the root of the file system.
 
-    Failure: it cannot be mounted, or the folder cannot be made.
+    Failure: it cannot be mounted, or the directory cannot be made.
     """
-    top = Path(tempfile.mkdtemp(prefix=f"{FOLDER_PREFIX}{mode}-"))
+    top = Path(tempfile.mkdtemp(prefix=f"{DIRECTORY_PREFIX}{mode}-"))
     points: list[Path] = []
     clean = False
     try:
@@ -51,8 +51,8 @@ def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
             point.mkdir()
             points.append(point)
             _mount(source, mode, point, top / CACHE)
-        with _folder(points[0], say) as folder:
-            yield Mounts(points, folder)
+        with _directory(points[0], say) as directory:
+            yield Mounts(points, directory)
         clean = True
     finally:
         _take_away(points, say, wait=clean)
@@ -86,9 +86,9 @@ def _mount(source: str, mode: str, point: Path, cache: Path) -> None:
 
 
 @contextmanager
-def _folder(point: Path, say: Say) -> Iterator[str]:
-    """The name of a new folder in the root, which is removed at the end."""
-    name = f"{FOLDER_PREFIX}{_randomness.bytes(4).hex()}"
+def _directory(point: Path, say: Say) -> Iterator[str]:
+    """The name of a new directory in the root, which is removed at the end."""
+    name = f"{DIRECTORY_PREFIX}{_randomness.bytes(4).hex()}"
     try:
         (point / name).mkdir(mode=0o700)
     except OSError as error:
@@ -103,19 +103,20 @@ def _folder(point: Path, say: Say) -> Iterator[str]:
         _remove(point / name, say)
 
 
-def _remove(folder: Path, say: Say) -> None:
-    """Remove the folder in a thread of its own: without servers the call blocks and ignores Ctrl-C.
-    After many rounds there are many files, so each has its own time limit."""
+def _remove(directory: Path, say: Say) -> None:
+    """Remove the directory in a thread of its own: without servers the call blocks and ignores
+    Ctrl-C. After many rounds there are many files, so each has its own time limit."""
     lane = Lane("removal")
     removed = False
     with suppress(TimeoutError, OSError):
-        for path in lane.start(lambda: [*folder.iterdir(), folder]).result(REMOVAL_MAX_S):
+        for path in lane.start(lambda: [*directory.iterdir(), directory]).result(REMOVAL_MAX_S):
             lane.start(partial(shutil.rmtree, path, ignore_errors=True)).result(REMOVAL_MAX_S)
-        removed = lane.start(lambda: not os.path.lexists(folder)).result(REMOVAL_MAX_S)
+        removed = lane.start(lambda: not os.path.lexists(directory)).result(REMOVAL_MAX_S)
     lane.close()
     if not removed:
         say(
-            f"{folder.name} in the root of the file system could not be removed: remove it yourself"
+            f"{directory.name} in the root of the file system could not be removed: remove it"
+            " yourself"
         )
 
 

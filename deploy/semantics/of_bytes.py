@@ -2,8 +2,8 @@
 
 from ...fs.limits import KIB
 from .classify import by, first_new, whole_or_mixed
+from .guarantees import MODES, guaranteed
 from .model import Litmus, Outcome
-from .promises import MODES, promised
 from .steps import (
     A,
     B,
@@ -45,7 +45,7 @@ OWN_WRITE = Litmus(
         Outcome("old", "A reads what was there before", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new", "read"), nfs=("new", "own"), strict=("new", "order"), afs=("new", "own")
     ),
 )
@@ -67,7 +67,7 @@ READ_AFTER_WRITE = Litmus(
         Outcome("old", "B still sees the old bytes", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new | old", "write"),
         strict=("new", "write"),
@@ -95,7 +95,7 @@ READ_AFTER_CLOSE = Litmus(
         Outcome("old", "B still sees the old bytes", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new", "close"),
         strict=("new", "write"),
@@ -123,7 +123,7 @@ ALREADY_OPEN = Litmus(
         Outcome("old", "B keeps seeing the file as it was", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | old", "read"),
         strict=("new", "read"),
@@ -151,7 +151,7 @@ EMPTY_WHEN_OPENED = Litmus(
         Outcome("nothing", "B reads nothing: the file was empty", {"r": "nothing"}),
     ),
     classify=by("r", {"new": "new", "nothing": "nothing"}),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | nothing", "read"),
         strict=("new", "read"),
@@ -186,7 +186,7 @@ SIZE_WHILE_WRITING = Litmus(
             "1 block": "none of it",
         },
     ),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("all of it", "names"),
         nfs=("all of it | some of it | none of it", "names"),
         strict=("all of it", "names"),
@@ -215,7 +215,7 @@ LAST_CLOSE = Litmus(
         Outcome("lost", "neither: both writes are lost", {"r": "old"}),
     ),
     classify=by("r", {"B": "B's", "A": "A's", "old": "lost"}),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("B's", "writers"),
         nfs=("B's | A's", "writers"),
         strict=("B's", "writers"),
@@ -244,7 +244,7 @@ TWO_HALVES = Litmus(
         Outcome("only B's", "A's half is lost, though A closed last", {"r": "old B"}),
     ),
     classify=by("r", {"A B": "both", "A old": "only A's", "old B": "only B's"}),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("both", "writers"),
         nfs=("both", "writers"),
         strict=("both", "writers"),
@@ -277,7 +277,7 @@ REWRITE_IN_PLACE = Litmus(
     ),
     outcomes=_PUBLISHED,
     classify=whole_or_mixed("r"),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new | old | mixed | split", "read"),
         nfs=("new | old | mixed | split", "write"),
         strict=("new | old | mixed | split", "read"),
@@ -300,7 +300,7 @@ REWRITE_READ_WHOLE = REWRITE_IN_PLACE._replace(
             )
         ),
     ),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("new | old | mixed | split", "read"),
         nfs=("new | old | mixed | split", "write"),
         strict=("new | old | mixed", "direct"),
@@ -317,7 +317,7 @@ PUBLISH_BY_RENAME = Litmus(
     program=(Race((Step(A, Publish("x", "new", _LARGE.blocks)), Step(B, Peek("x"), "r"))),),
     outcomes=_PUBLISHED,
     classify=whole_or_mixed("r"),
-    promises=promised(**dict.fromkeys(MODES, ("new | old", "rename"))),
+    guarantees=guaranteed(**dict.fromkeys(MODES, ("new | old", "rename"))),
     repeats=8,
 )
 
@@ -347,7 +347,7 @@ MAPPED = Litmus(
         Outcome("never", "B does not see it at all", {"r1": "old", "r2": "old", "r3": "old"}),
     ),
     classify=first_new(("r1", "r2", "r3"), ("at once", "after msync", "after close"), "never"),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("at once | after msync", "mmap"),
         nfs=("at once | after msync", "mmap"),
         strict=("at once | after msync", "mmap"),

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from .classify import by_example
-from .model import Litmus, Outcome, Promise
-from .promises import cut_off
+from .guarantees import cut_off
+from .model import Guarantee, Litmus, Outcome
 from .steps import (
     A,
     Append,
@@ -46,11 +46,11 @@ def _litmus(
     files: tuple[File, ...],
     program: tuple[Step, ...],
     outcomes: tuple[Outcome, ...],
-    promises: Mapping[str, Promise],
+    guarantees: Mapping[str, Guarantee],
 ) -> Litmus:
     """One with two mounts, whose outcomes are all that can be seen."""
     classify = by_example(outcomes)
-    return Litmus(name, question, source, 2, files, program, outcomes, classify, promises)
+    return Litmus(name, question, source, 2, files, program, outcomes, classify, guarantees)
 
 
 CACHED = _litmus(
@@ -75,7 +75,7 @@ CACHED = _litmus(
         ),
         Outcome("old", "B never sees the change", {"during": "old", "after": "old"}),
     ),
-    promises=cut_off("old until back", "cached"),
+    guarantees=cut_off("old until back", "cached"),
 )
 
 MISSING = _litmus(
@@ -99,7 +99,7 @@ MISSING = _litmus(
             {"during": "not here", "after": "old"},
         ),
     ),
-    promises=cut_off("not until back", "missing"),
+    guarantees=cut_off("not until back", "missing"),
 )
 
 BOTH_WRITE = _litmus(
@@ -122,7 +122,7 @@ BOTH_WRITE = _litmus(
         Outcome("both", "A's, and B's beside it", {"x": "A", "beside": "B"}),
         Outcome("only A's", "A's: what B wrote is lost", {"x": "A", "beside": "none"}),
     ),
-    promises=cut_off("both", "both"),
+    guarantees=cut_off("both", "both"),
 )
 
 WRITTEN_AND_REMOVED = _litmus(
@@ -145,7 +145,7 @@ WRITTEN_AND_REMOVED = _litmus(
         Outcome("beside", "B's version is beside its place", {"x": "absent", "beside": "B"}),
         Outcome("back again", "B's version is in its place", {"x": "there", "beside": "none"}),
     ),
-    promises=cut_off("back again", "removal"),
+    guarantees=cut_off("back again", "removal"),
 )
 
 REMOVED_AND_WRITTEN = _litmus(
@@ -172,7 +172,7 @@ REMOVED_AND_WRITTEN = _litmus(
             {"during": "absent", "after": "there"},
         ),
     ),
-    promises=cut_off("it stays", "removal"),
+    guarantees=cut_off("it stays", "removal"),
 )
 
 BOTH_MAKE = _litmus(
@@ -191,7 +191,7 @@ BOTH_MAKE = _litmus(
         Step(B, Peek("x", beside=True), "beside"),
     ),
     outcomes=BOTH_WRITE.outcomes,
-    promises=cut_off("both", "both"),
+    guarantees=cut_off("both", "both"),
 )
 
 BOTH_APPEND = _litmus(
@@ -224,7 +224,7 @@ BOTH_APPEND = _litmus(
         ),
         Outcome("one's lost", "half of them", {"x": f"{RECORDS} records", "beside": "none"}),
     ),
-    promises=cut_off("in two", "both"),
+    guarantees=cut_off("in two", "both"),
 )
 
 LOCKED = _litmus(
@@ -247,7 +247,7 @@ LOCKED = _litmus(
         Outcome("refused", "B does not get it", {"lock": "refused"}),
         Outcome("both hold it", "A and B both have it", {"lock": "got it"}),
     ),
-    promises=cut_off("both hold it", "locks"),
+    guarantees=cut_off("both hold it", "locks"),
 )
 
 SLOW_LINK = _litmus(
@@ -276,7 +276,7 @@ SLOW_LINK = _litmus(
             "never", "A does not see it at all", {"fetched": "old", "during": "old", "after": "old"}
         ),
     ),
-    promises=cut_off("later", "weak"),
+    guarantees=cut_off("later", "weak"),
 )
 
 TESTS = (

@@ -1,8 +1,8 @@
 """Litmus tests about file names, and about the failure of the leader. Pure."""
 
 from .classify import by, table
+from .guarantees import MODES, guaranteed
 from .model import Litmus, Outcome
-from .promises import MODES, promised
 from .steps import (
     A,
     B,
@@ -42,7 +42,7 @@ CREATE_SEEN = Litmus(
         Outcome("not yet", "B still believes that it does not exist", {"r": "absent"}),
     ),
     classify=by("r", {"there": "there", "absent": "not yet"}),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("there", "names"),
         nfs=("there | not yet", "names"),
         strict=("there", "names"),
@@ -67,7 +67,7 @@ DELETE_SEEN = Litmus(
         Outcome("not yet", "B still believes that it exists", {"r": "there"}),
     ),
     classify=by("r", {"absent": "gone", "there": "not yet"}),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("gone", "names"),
         nfs=("gone | not yet", "names"),
         strict=("gone", "names"),
@@ -104,7 +104,7 @@ RENAME_SEEN = Litmus(
             ("absent", "absent"): "neither",
         },
     ),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("moved", "names"),
         nfs=("moved | not yet | both | neither", "names"),
         strict=("moved", "names"),
@@ -147,7 +147,7 @@ LEADER_DIES = Litmus(
             ("old", "got it"): "all lost",
         },
     ),
-    promises=promised(**dict.fromkeys(MODES, ("all", "failover"))),
+    guarantees=guaranteed(**dict.fromkeys(MODES, ("all", "failover"))),
     kills=True,
 )
 

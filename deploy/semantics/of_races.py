@@ -4,8 +4,8 @@ The files x and y stand for variables, the mounts for processors.
 """
 
 from .classify import by, disagreement, table
+from .guarantees import MODES, guaranteed
 from .model import Litmus, Outcome
-from .promises import MODES, promised
 from .steps import (
     A,
     AddOne,
@@ -75,7 +75,7 @@ STORE_BUFFERING = Litmus(
             ("old", "old"): "none sees",
         },
     ),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("both see | one sees", "write"),
         nfs=("both see | one sees | none sees", "read"),
         strict=("both see | one sees", "order"),
@@ -119,7 +119,7 @@ MESSAGE_PASSING = Litmus(
     ),
     outcomes=_PASSED,
     classify=_PASSING,
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early | flag only", "read"),
         strict=("both | too early", "order"),
@@ -153,7 +153,7 @@ MESSAGE_PASSING_CLOSED = Litmus(
     ),
     outcomes=_PASSED,
     classify=_PASSING,
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early", "close"),
         strict=("both | too early", "order"),
@@ -200,7 +200,7 @@ IRIW = Litmus(
         ),
     ),
     classify=disagreement,
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("agree | nothing seen | disagree", "read"),
         nfs=("agree | nothing seen | disagree", "read"),
         strict=("agree | nothing seen", "order"),
@@ -237,7 +237,7 @@ APPENDING = Litmus(
         "r",
         {f"{2 * RECORDS} records": "all there", f"{RECORDS} records": "one's lost", "torn": "torn"},
     ),
-    promises=promised(
+    guarantees=guaranteed(
         uncached=("all there", "append"),
         nfs=("all there", "append"),
         strict=("all there", "append"),
@@ -272,7 +272,7 @@ LOST_UPDATE = Litmus(
     ),
     outcomes=_COUNTED,
     classify=_COUNTING,
-    promises=promised(**dict.fromkeys(MODES, ("both count | one is lost", "no lock"))),
+    guarantees=guaranteed(**dict.fromkeys(MODES, ("both count | one is lost", "no lock"))),
     repeats=6,
 )
 
@@ -301,7 +301,7 @@ LOCKED_UPDATE = Litmus(
     ),
     outcomes=_COUNTED,
     classify=_COUNTING,
-    promises=promised(**dict.fromkeys(MODES, ("both count", "lock"))),
+    guarantees=guaranteed(**dict.fromkeys(MODES, ("both count", "lock"))),
     repeats=6,
 )
 

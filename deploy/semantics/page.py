@@ -5,8 +5,8 @@ from html import escape
 from itertools import groupby
 from typing import NamedTuple
 
+from .guarantees import MEANING
 from .model import Litmus, Result
-from .promises import MEANING
 from .style import SHEET
 from .svg import drawn
 from .timeline import lay_out, width_of
@@ -183,5 +183,5 @@ def _figure(test: Litmus, result: Result) -> Iterator[str]:
         yield f"<p>The old state was shown for {staleness(result)}.</p>"
     yield f"<p>All steps together: {time_of(result.took_us)}.</p>"
     judge = "" if result.judge == result.mode else f"As promised by {result.judge}: "
-    yield f"<p><small>{judge}\N{LEFT DOUBLE QUOTATION MARK}{escape(result.promise.because)}"
+    yield f"<p><small>{judge}\N{LEFT DOUBLE QUOTATION MARK}{escape(result.guarantee.because)}"
     yield "\N{RIGHT DOUBLE QUOTATION MARK}</small></p></figcaption></figure>"

@@ -1,4 +1,4 @@
-"""Runs litmus tests on mounts, each run in a new folder that is in no cache yet."""
+"""Runs litmus tests on mounts, each run in a new directory that is in no cache yet."""
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -20,11 +20,11 @@ FOUND_MAX_MS = 20_000
 
 
 class Mounts(NamedTuple):
-    """The mount points, and the folder for the tests."""
+    """The mount points, and the directory for the tests."""
 
     points: Sequence[Path]
-    folder: str
-    """The name of the folder in the root; it exists."""
+    directory: str
+    """The name of the directory in the root; it exists."""
 
 
 class Runner:
@@ -56,21 +56,21 @@ class Runner:
         TIMED_OUT when a step does not return.
         """
         self._runs += 1
-        with self._stage(test, f"{self._mounts.folder}/{test.name}-{self._runs}") as stage:
+        with self._stage(test, f"{self._mounts.directory}/{test.name}-{self._runs}") as stage:
             return OneRun(stage, test, number).run(measure=measure)
 
     @contextmanager
-    def _stage(self, test: Litmus, folder: str) -> Iterator[Stage]:
-        """A new folder with the files of the test, which all its mounts see."""
+    def _stage(self, test: Litmus, directory: str) -> Iterator[Stage]:
+        """A new directory with the files of the test, which all its mounts see."""
         lanes = self._lanes[: test.mounts]
         points = self._mounts.points[: test.mounts]
         actors = [
-            Actor(who, point / folder, test.files, self._link_of(point))
+            Actor(who, point / directory, test.files, self._link_of(point))
             for who, point in enumerate(points)
         ]
         lanes[0].do(partial(actors[0].prepare, test.files))
         for lane, point in zip(lanes[1:], points[1:], strict=True):
-            lane.do(partial(self._until_found, point / folder))
+            lane.do(partial(self._until_found, point / directory))
         for lane, actor in zip(lanes, actors, strict=True):
             lane.do(actor.enter)
         try:
@@ -79,12 +79,14 @@ class Runner:
             for lane, actor in zip(lanes, actors, strict=True):
                 lane.start(actor.close)
 
-    def _until_found(self, folder: Path) -> None:
-        """Wait until the folder is visible here: a mount may have cached that it does not exist."""
+    def _until_found(self, directory: Path) -> None:
+        """Wait until the directory is visible here: a mount may have cached that it does not
+        exist."""
         began_ns = self._clock.monotonic_ns()
-        while not folder.exists():
+        while not directory.exists():
             if self._clock.monotonic_ns() - began_ns > FOUND_MAX_MS * 1_000_000:
                 raise TideError(
-                    Code.TIMED_OUT, f"{folder} was created by another mount and is not visible here"
+                    Code.TIMED_OUT,
+                    f"{directory} was created by another mount and is not visible here",
                 )
             threading.Event().wait(LOOK_EVERY_MS / 1000)

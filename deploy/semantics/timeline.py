@@ -151,11 +151,11 @@ def lay_out(run: Run, mounts: int) -> Timeline:
 def _lanes(mounts: int) -> _Lanes:
     """The servers are in the middle, so that no label is between them and a mount."""
     left = (mounts + 1) // 2
-    room = LABEL_WIDTH + LABEL_GAP
-    xs = [TIME_WIDTH + room * (who + 1) for who in range(left)]
+    space = LABEL_WIDTH + LABEL_GAP
+    xs = [TIME_WIDTH + space * (who + 1) for who in range(left)]
     servers_x = xs[-1] + REACH
-    xs += [servers_x + REACH + room * number for number in range(mounts - left)]
-    return _Lanes(xs, servers_x, servers_x + REACH + room * (mounts - left), left)
+    xs += [servers_x + REACH + space * number for number in range(mounts - left)]
+    return _Lanes(xs, servers_x, servers_x + REACH + space * (mounts - left), left)
 
 
 def _rows(events: Sequence[Event]) -> list[tuple[int, int]]:

@@ -43,7 +43,7 @@ def observed(result: Result) -> str:
 
 def expected(result: Result) -> str:
     """``new or old``, in the order of the test."""
-    names = [one.name for one in result.test.outcomes if one.name in result.promise.allowed]
+    names = [one.name for one in result.test.outcomes if one.name in result.guarantee.allowed]
     return " or ".join(names)
 
 
@@ -60,5 +60,5 @@ def complaint(result: Result) -> str:
         seen += f" ({', '.join(f'{name}: {value}' for name, value in run.seen.items())})"
     return (
         f"{result.mode}, {result.test.name}: {seen}. Promised by {result.judge}:"
-        f' "{result.promise.because}"'
+        f' "{result.guarantee.because}"'
     )

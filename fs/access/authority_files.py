@@ -15,7 +15,7 @@ AUTHORITY_KEY = "authority.key"
 
 
 class AuthorityFiles:
-    """The files in one folder."""
+    """The files in one directory."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk

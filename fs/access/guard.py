@@ -1,6 +1,6 @@
 """Who may speak with a server, by what it has proved under TLS.
 
-- A process on a Unix socket needs to prove nothing: its folder has permissions.
+- A process on a Unix socket needs to prove nothing: its directory has permissions.
 - A server must be the one that its certificate names, and the machine of a chunkserver must
   still have access. A metaserver has the authority's key, so it would be no use to refuse it; and
   a member that was down must listen to a leader of which it has never heard.

@@ -1,4 +1,4 @@
-"""The identities that this user has got from clusters, each in a folder of its own.
+"""The identities that this user has got from clusters, each in a directory of its own.
 
 ::
 
@@ -30,14 +30,14 @@ from .identity_files import IdentityFiles
 from .identity_network import IdentityNetwork
 from .renewer import Renewer
 
-FOLDER = "tidefs/identities"
+DIRECTORY = "tidefs/identities"
 LIMITS = "limits"
 IDENTITY = "identity"
 
 
-def own_folder() -> Path:
+def own_directory() -> Path:
     """Where this user keeps them (XDG Base Directory Specification)."""
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / FOLDER
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / DIRECTORY
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -50,29 +50,29 @@ class Limits(msgspec.Struct, frozen=True):
 class Keyring:
     """All of them."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
 
     def find(self, address: str) -> Credentials | None:
         """The identity for the cluster at this address, if there is one."""
-        folder = self._folder_for(address)
-        return None if folder is None else credentials_in(folder)
+        directory = self._directory_for(address)
+        return None if directory is None else credentials_in(directory)
 
     def directory_for(self, addresses: Iterable[str]) -> Path | None:
         """The directory of the identity for the cluster at one of these addresses."""
-        return next(filter(None, map(self._folder_for, addresses)), None)
+        return next(filter(None, map(self._directory_for, addresses)), None)
 
     def limits(self, addresses: Iterable[str]) -> Limits:
         """What this machine may do in the cluster at one of these addresses."""
-        folder = self.directory_for(addresses)
-        if folder is None or not (folder / LIMITS).exists():
+        directory = self.directory_for(addresses)
+        if directory is None or not (directory / LIMITS).exists():
             return Limits()
-        return msgspec.json.decode((folder / LIMITS).read_bytes(), type=Limits)
+        return msgspec.json.decode((directory / LIMITS).read_bytes(), type=Limits)
 
-    def _folder_for(self, address: str) -> Path | None:
+    def _directory_for(self, address: str) -> Path | None:
         """The newest one: another cluster may have had the address before. An address that came
         with a token takes precedence over a learned one."""
-        found = self._folder.glob("*/addresses")
+        found = self._directory.glob("*/addresses")
         lists = sorted(found, key=lambda one: one.stat().st_mtime_ns, reverse=True)
         for listed in lists:
             if address in listed.read_text().splitlines():
@@ -86,10 +86,10 @@ class Keyring:
 
     def keep(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
         """Keep a new identity, in place of the one that was there."""
-        folder = self._folder / enrolled.cluster
+        directory = self._directory / enrolled.cluster
         limits = Limits(enrolled.volume, enrolled.read_only)
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        listed = folder / "addresses"
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        listed = directory / "addresses"
         known = listed.read_text().splitlines() if listed.exists() else []
         addresses = "".join(f"{address}\n" for address in dict.fromkeys([*at, *known]))
         for name, content in (
@@ -100,33 +100,33 @@ class Keyring:
             ("key.pem", key),
             ("addresses", addresses.encode()),
         ):
-            new = folder / f"{name}.new"
+            new = directory / f"{name}.new"
             new.unlink(missing_ok=True)
             with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())
-            new.replace(folder / name)
+            new.replace(directory / name)
 
 
-def credentials_in(folder: Path, authority: str = "") -> Credentials:
-    """The identity in a folder. ``authority``: unless that is there, too. BAD_CONFIG."""
-    key = folder / "key.pem"
+def credentials_in(directory: Path, authority: str = "") -> Credentials:
+    """The identity in a directory. ``authority``: unless that is there, too. BAD_CONFIG."""
+    key = directory / "key.pem"
     try:
         mode = key.stat().st_mode
-        authority = authority or (folder / "authority.pem").read_text(errors="replace")
+        authority = authority or (directory / "authority.pem").read_text(errors="replace")
     except OSError as error:
         raise TideError(
             Code.BAD_CONFIG, f"{error.filename}: {error.strerror}; {NEW_IDENTITY}"
         ) from None
     if not authority:  # without one, any server would be believed
-        raise TideError(Code.BAD_CONFIG, f"{folder}/authority.pem is empty; {NEW_IDENTITY}")
+        raise TideError(Code.BAD_CONFIG, f"{directory}/authority.pem is empty; {NEW_IDENTITY}")
     if mode & 0o077:
         raise TideError(
             Code.BAD_CONFIG,
             f"others can read {key}, which proves who this machine is: `chmod 600 {key}`",
         )
-    return Credentials(str(folder / "certificate.pem"), str(key), authority)
+    return Credentials(str(directory / "certificate.pem"), str(key), authority)
 
 
 class ClientNetwork:
@@ -134,7 +134,7 @@ class ClientNetwork:
     then on for all of them, since a process uses one cluster."""
 
     def __init__(self, ports: Ports, keyring: Keyring, own: Path | None) -> None:
-        """``own``: the folder that has the identity as soon as there is one; else the keyring is
+        """``own``: the directory that has the identity as soon as there is one; else the keyring is
         searched."""
         self._ports = ports
         self._inner = ports.network
@@ -168,5 +168,5 @@ class ClientNetwork:
 
 
 def client_network(ports: Ports, own: Path | None = None) -> ClientNetwork:
-    """A network with the identities of this user, or with the one in the folder ``own``."""
-    return ClientNetwork(ports, Keyring(own_folder()), own)
+    """A network with the identities of this user, or with the one in the directory ``own``."""
+    return ClientNetwork(ports, Keyring(own_directory()), own)

@@ -82,7 +82,7 @@ class MemberMemory:
             with suppress(TideError):
                 self._disk.remove(self._temporary)
             raise
-        await self._disk.sync_folder("")
+        await self._disk.sync_directory("")
 
     async def save(self, newer: Remembered) -> bool:
         """Like ``add``, but an error is only logged; whether the view is stored."""

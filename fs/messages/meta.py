@@ -30,13 +30,13 @@ class Change(Request[R]):
 class Entry(Message):
     """One inode, and its directory after the request (the post-operation attributes of NFSv3).
 
-    ``promised``, here and in other replies: the information about each inode in it stays valid
-    until the session has answered a ``Recall`` of that inode, or has ended (see `promises.py`).
+    ``leased``, here and in other replies: the information about each inode in it stays valid
+    until the session has answered a ``Recall`` of that inode, or has ended (see `leases.py`).
     """
 
     attributes: Attributes
     parent: Attributes
-    promised: bool = False
+    leased: bool = False
 
 
 class Node(Message):
@@ -44,7 +44,7 @@ class Node(Message):
     change. So changes must be requested, not made in advance."""
 
     attributes: Attributes
-    promised: bool = False
+    leased: bool = False
     limited: bool = False
 
 
@@ -68,7 +68,7 @@ class Listing(Message):
     directory: Attributes
     entries: list[DirectoryEntry]
     end: bool
-    promised: bool = False
+    leased: bool = False
 
 
 class Names(Message):
@@ -88,7 +88,7 @@ class Content(Message):
 
     attributes: Attributes
     inline: bool
-    promised: bool = False
+    leased: bool = False
 
 
 class Layout(Message):
@@ -411,13 +411,13 @@ class GetExtents(Request[Extents]):
 class OpenSession(Request[SessionOpened]):
     """Open a session, which is replicated. ``nonce`` (16 random bytes) makes a repetition harmless.
 
-    ``promises``: the client accepts promises and answers each ``Recall``.
+    ``leases``: the client accepts promises and answers each ``Recall``.
     """
 
     nonce: bytes
     host: str
     pid: int
-    promises: bool = False
+    leases: bool = False
 
 
 @method(0x0121)
@@ -433,7 +433,7 @@ class ResumeSession(Request[Alive]):
     reserved: list[tuple[int, int, int]]  # inode, chunk index, handle
     more: bool = False
     claims: list[int] = msgspec.field(default_factory=list)
-    """Inodes that it holds exclusively (see `promises.py`) and is writing to: it keeps them."""
+    """Inodes that it holds exclusively (see `leases.py`) and is writing to: it keeps them."""
 
 
 @method(0x0122)

@@ -1,7 +1,7 @@
 """The client modify log: changes that a client has already made, and reports later.
 
 This is the client modify log of Coda with its reintegration (Kistler and Satyanarayanan 1992,
-section 4.4), for connected clients. A client that holds a directory exclusively (see `promises.py`)
+section 4.4), for connected clients. A client that holds a directory exclusively (see `leases.py`)
 may change it without asking the server, because another client can see the directory only after the
 holder has given it up. The client logs its changes, and sends them in batches in their original
 order.

@@ -102,14 +102,14 @@ class Heartbeat(Notice):
 class HeartbeatReply(Notice):
     """The answer to ``round``. ``last_index``: the end of the log on this disk.
 
-    ``patience_ms``: how long the sender will not vote for another member; 0: not sent. ``wall_ns``:
-    as in ``Heartbeat``.
+    ``vote_timeout_ms``: how long the sender will not vote for another member; 0: not sent.
+    ``wall_ns``: as in ``Heartbeat``.
     """
 
     term: int
     round: int
     last_index: int
-    patience_ms: int = 0
+    vote_timeout_ms: int = 0
     wall_ns: int = 0
 
 

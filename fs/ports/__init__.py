@@ -13,7 +13,7 @@ from .randomness import Randomness
 
 
 class Ports(NamedTuple):
-    """What a server or a mount uses. ``disk`` is the root of its own folder."""
+    """What a server or a mount uses. ``disk`` is the root of its own directory."""
 
     clock: Clock
     randomness: Randomness

@@ -1,8 +1,8 @@
-"""The disk port: files below one folder, and when their content is durable.
+"""The disk port: files below one directory, and when their content is durable.
 
 Written bytes are on stable storage after ``sync``. Names that were created, renamed or removed are
-on stable storage after ``sync_folder`` of their folder. All failures are TideErrors: NO_SPACE,
-DEVICE_ERROR, NO_ENTRY, EXISTS, ACCESS_DENIED, NOT_A_DIRECTORY.
+on stable storage after ``sync_directory`` of their directory. All failures are TideErrors:
+NO_SPACE, DEVICE_ERROR, NO_ENTRY, EXISTS, ACCESS_DENIED, NOT_A_DIRECTORY.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from ..limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS
 
 
 class DiskSpace(NamedTuple):
-    """The space of the file system that holds the folder."""
+    """The space of the file system that holds the directory."""
 
     total_bytes: int
     free_bytes: int
@@ -85,7 +85,7 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """A folder. Paths are relative to it, separated by ``/``."""
+    """A directory. Paths are relative to it, separated by ``/``."""
 
     def open(self, path: str, *, create: bool = False) -> File:
         """Open for reading and writing; with ``create``, make the file if it does not exist."""
@@ -94,24 +94,24 @@ class Disk(Protocol):
     def exists(self, path: str) -> bool: ...
 
     def names(self, path: str) -> list[str]:
-        """The names in a folder, sorted."""
+        """The names in a directory, sorted."""
         ...
 
-    def make_folder(self, path: str) -> None:
-        """Make a folder and the missing ones above it. Nothing happens if it exists."""
+    def make_directory(self, path: str) -> None:
+        """Make a directory and the missing ones above it. Nothing happens if it exists."""
         ...
 
     def rename(self, path: str, new_path: str) -> None: ...
 
     def remove(self, path: str) -> None:
-        """Remove a file, or a folder with everything in it."""
+        """Remove a file, or a directory with everything in it."""
         ...
 
     async def remove_large(self, path: str) -> None:
         """Like ``remove``, without blocking other tasks: the kernel needs a while for gigabytes."""
         ...
 
-    async def sync_folder(self, path: str) -> None: ...
+    async def sync_directory(self, path: str) -> None: ...
 
     def space(self) -> DiskSpace: ...
 

@@ -1,4 +1,4 @@
-"""The disk port on a real folder.
+"""The disk port on a real directory.
 
 Calls that need only the page cache are made directly. Calls that wait for the device run in a
 thread, except short reads and syncs while the device is fast: for a sync of 80 us, the thread would
@@ -319,7 +319,7 @@ def _behind(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
 
 
 class RealDisk:
-    """A folder of this machine. All its files share what is known about the device.
+    """A directory of this machine. All its files share what is known about the device.
 
     ``file_mode``: the permissions of new files, before the umask.
     """
@@ -347,7 +347,7 @@ class RealDisk:
         except OSError as error:
             raise translate(error, "listing", full) from None
 
-    def make_folder(self, path: str) -> None:
+    def make_directory(self, path: str) -> None:
         full = self._full(path)
         try:
             os.makedirs(full, mode=0o700, exist_ok=True)
@@ -376,10 +376,10 @@ class RealDisk:
     async def remove_large(self, path: str) -> None:
         await trio.to_thread.run_sync(self.remove, path)
 
-    async def sync_folder(self, path: str) -> None:
-        await trio.to_thread.run_sync(self._sync_folder, self._full(path))
+    async def sync_directory(self, path: str) -> None:
+        await trio.to_thread.run_sync(self._sync_directory, self._full(path))
 
-    def _sync_folder(self, full: str) -> None:
+    def _sync_directory(self, full: str) -> None:
         try:
             descriptor = os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:

@@ -6,7 +6,7 @@ The steps, and what each is for:
    disk before the content, and a crash leaves an empty file (Linux, Documentation/admin-guide/
    ext4.rst, "auto_da_alloc").
 2. Rename it to the name of the old one: rename(2) is atomic.
-3. Sync the folder: until then a crash may undo the rename.
+3. Sync the directory: until then a crash may undo the rename.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ async def replace_file(disk: Disk, path: str, content: Sequence[Buffer]) -> None
     finally:
         file.close()
     disk.rename(temporary, path)
-    await disk.sync_folder(path.rpartition("/")[0])
+    await disk.sync_directory(path.rpartition("/")[0])
 
 
 def temporary_path(path: str) -> str:

@@ -1,6 +1,7 @@
-"""The identity file of a data folder: which server it belongs to, and in which format it is.
+"""The identity file of a data directory: which server it belongs to, and in which format it is.
 
-It is written last when a folder is formatted. So a folder without it contains nothing of value.
+It is written last when a directory is formatted. So a directory without it contains nothing of
+value.
 """
 
 import json
@@ -21,11 +22,11 @@ FORMAT = 1
 _HARMLESS = frozenset({LOCK, temporary_path(IDENTITY), "lost+found"})
 
 
-async def read_identity(disk: Disk, identity: Identity, folder: str) -> dict[str, Any] | None:
+async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[str, Any] | None:
     """Read the identity file, which must be that of this server; None: there is no file.
 
-    ``folder`` is the name of the folder in messages. FOREIGN_FOLDER says which server it belongs
-    to; CORRUPT: the file cannot be read.
+    ``directory`` is the name of the directory in messages. FOREIGN_FOLDER says which server it
+    belongs to; CORRUPT: the file cannot be read.
     """
     if not disk.exists(IDENTITY):
         return None
@@ -37,11 +38,11 @@ async def read_identity(disk: Disk, identity: Identity, folder: str) -> dict[str
     try:
         found = tomllib.loads(data.decode())
     except ValueError as error:
-        raise TideError(Code.CORRUPT, f"{folder}/{IDENTITY}: {error}") from None
+        raise TideError(Code.CORRUPT, f"{directory}/{IDENTITY}: {error}") from None
     if found.get("format") != FORMAT:
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"{folder} is in format {found.get('format')}, this version of TideFS reads format"
+            f"{directory} is in format {found.get('format')}, this version of TideFS reads format"
             f" {FORMAT}: use the version that made the folder",
         )
     for key in ("role", "cluster", "server"):
@@ -49,7 +50,7 @@ async def read_identity(disk: Disk, identity: Identity, folder: str) -> dict[str
         if found.get(key) != ours:
             raise TideError(
                 Code.FOREIGN_FOLDER,
-                f"{folder} belongs to {key} {_shown(found.get(key))}, not {_shown(ours)}: use"
+                f"{directory} belongs to {key} {_shown(found.get(key))}, not {_shown(ours)}: use"
                 " another directory, or check the configuration",
             )
     return found
@@ -62,25 +63,26 @@ def _shown(value: object) -> str:
     return str(value)
 
 
-async def is_ours(disk: Disk, identity: Identity, folder: str) -> bool:
-    """Whether the folder has an identity file, which must be that of this server.
+async def is_ours(disk: Disk, identity: Identity, directory: str) -> bool:
+    """Whether the directory has an identity file, which must be that of this server.
 
     Raises what ``read_identity`` raises.
     """
-    return await read_identity(disk, identity, folder) is not None
+    return await read_identity(disk, identity, directory) is not None
 
 
 def strange_names(disk: Disk, known: Iterable[str] = ()) -> list[str]:
-    """The names in a folder without identity file that an interrupted formatting did not leave."""
+    """The names in a directory without identity file that an interrupted formatting did not
+    leave."""
     return sorted(set(disk.names("")) - _HARMLESS - set(known))
 
 
-def not_vacant(folder: str, strange: list[str]) -> TideError:
-    """The error for a folder that cannot be formatted because it has other content."""
+def not_vacant(directory: str, strange: list[str]) -> TideError:
+    """The error for a directory that cannot be formatted because it has other content."""
     return TideError(
         Code.FOREIGN_FOLDER,
-        f"{folder} holds {', '.join(strange[:3])} and no file called {IDENTITY}: it is not a data"
-        " folder of TideFS; use an empty or a new folder",
+        f"{directory} holds {', '.join(strange[:3])} and no file called {IDENTITY}: it is not a"
+        " data folder of TideFS; use an empty or a new folder",
     )
 
 

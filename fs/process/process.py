@@ -1,4 +1,5 @@
-"""Set-up of a server process: the lock of its folder, signals, readiness, descriptors, memory."""
+"""Set-up of a server process: the lock of its directory, signals, readiness, descriptors,
+memory."""
 
 import contextlib
 import ctypes
@@ -33,23 +34,24 @@ created files."""
 
 
 @contextmanager
-def locked(folder: str, role: str) -> Iterator[int]:
-    """Lock the data folder for this process, and make it if missing; the descriptor of the lock
+def locked(directory: str, role: str) -> Iterator[int]:
+    """Lock the data directory for this process, and make it if missing; the descriptor of the lock
     file. BUSY: it is in use."""
     try:
-        os.makedirs(folder, mode=0o700, exist_ok=True)
-        path = os.path.join(folder, LOCK)
+        os.makedirs(directory, mode=0o700, exist_ok=True)
+        path = os.path.join(directory, LOCK)
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise TideError(
-            Code.FOREIGN_FOLDER, f"{folder} cannot be used ({error.strerror}): use another folder"
+            Code.FOREIGN_FOLDER,
+            f"{directory} cannot be used ({error.strerror}): use another folder",
         ) from None
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             raise TideError(
-                Code.BUSY, f"{folder} is in use by another {role}: stop that one first"
+                Code.BUSY, f"{directory} is in use by another {role}: stop that one first"
             ) from None
         yield descriptor
     finally:

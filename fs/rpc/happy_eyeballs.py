@@ -21,12 +21,12 @@ class AllFailedError(Exception):
 
 async def first_success(
     attempts: Sequence[Callable[[], Awaitable[T]]],
-    patience_ms: int,
+    timeout_ms: int,
     give_back: Callable[[T], object] = lambda result: None,
 ) -> tuple[int, T]:
     """The first result, and the number of its attempt.
 
-    The next attempt starts when one has failed, or after ``patience_ms`` without a result.
+    The next attempt starts when one has failed, or after ``timeout_ms`` without a result.
     ``give_back`` gets further results that arrive at the same moment. AllFailedError when there is
     no result.
     """
@@ -49,8 +49,8 @@ async def first_success(
     async with trio.open_nursery() as nursery:
         for begun in range(1, len(attempts) + 1):
             nursery.start_soon(run, begun - 1)
-            patience_s = patience_ms / 1000 if begun < len(attempts) else math.inf
-            with trio.move_on_after(patience_s):
+            timeout_s = timeout_ms / 1000 if begun < len(attempts) else math.inf
+            with trio.move_on_after(timeout_s):
                 while not results and len(errors) < begun:
                     await news.wait()
                     news = trio.Event()

@@ -1,5 +1,5 @@
 """The network port with TLS 1.3 on TCP. Unix sockets stay as they are: the permissions of their
-folder decide who may use them."""
+directory decide who may use them."""
 
 from __future__ import annotations
 

@@ -192,16 +192,16 @@ def _pieces(buffers: Sequence[Buffer], start: int) -> Iterator[Buffer]:
     """The bytes from ``start`` on, as many at a time as are encrypted at once. All others are left
     alone: they may be many, and wait for a slow reader."""
     piece: list[Buffer] = []
-    room = ENCRYPTED_AT_ONCE_BYTES
+    space = ENCRYPTED_AT_ONCE_BYTES
     for buffer in buffers:
         rest = memoryview(buffer)[start:]
         start = max(0, start - len(buffer))
         while rest:
-            piece.append(rest[:room])
-            rest = rest[room:]
-            room -= len(piece[-1])
-            if not room:
+            piece.append(rest[:space])
+            rest = rest[space:]
+            space -= len(piece[-1])
+            if not space:
                 yield piece[0] if len(piece) == 1 else b"".join(piece)
-                piece, room = [], ENCRYPTED_AT_ONCE_BYTES
+                piece, space = [], ENCRYPTED_AT_ONCE_BYTES
     if piece:
         yield piece[0] if len(piece) == 1 else b"".join(piece)

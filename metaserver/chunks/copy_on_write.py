@@ -117,9 +117,9 @@ class WriteCopies:
         if len({*made.values()}) == 1 and len(made) >= self._grants.minimum(request.source_handle):
             return sorted(made)
         await self._grants.replicas.delete(request.handle, request.version, [*made])
-        no_room = [error for error in errors if error.code is Code.NO_SPACE]
-        if no_room:
-            raise no_room[0]
+        no_space = [error for error in errors if error.code is Code.NO_SPACE]
+        if no_space:
+            raise no_space[0]
         raise TideError(
             Code.UNAVAILABLE,
             f"{name_of(request.source_handle)} is in a snapshot and cannot be copied: "

@@ -79,7 +79,7 @@ class Copying:
                 (server.server, server.connected, server.is_listing, self._is_expected_back(server))
                 for server in self._chunks.servers.all()
             ],
-            [candidate_of(server).has_room for server in self._chunks.servers.up()],
+            [candidate_of(server).has_space for server in self._chunks.servers.up()],
             self._chunks.servers.in_maintenance,
         )
         if situation != self._situation:

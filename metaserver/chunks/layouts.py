@@ -199,18 +199,18 @@ class Layouts:
             return reservations.reserve(session, inode, index, self._chunks.handles.take(), volume)
         if found is not None and found.handle > self._state.dropped_handle(inode, index):
             return found
-        self._check_room(inode)
+        self._check_space(inode)
         handle = self._chunks.handles.take()
         if found is not None:
             reservations.drop(found.handle)
         volume = self._state.volume_of(inode).root
         return reservations.reserve(session, inode, index, handle, volume)
 
-    def _check_room(self, inode: int) -> None:
+    def _check_space(self, inode: int) -> None:
         """Refuse a client that is over its quota before it sends bytes that it cannot commit. While
         deleted files are about to give room back it may try: the Commit can wait for them."""
         try:
-            self._state.check_room(inode)
+            self._state.check_space(inode)
         except TideError:
             if not self._frees_space():
                 raise

@@ -101,7 +101,7 @@ class Moving:
                 (server.server, server.connected, server.draining, server.site)
                 for server in self._chunks.servers.all()
             ],
-            [candidate_of(server).has_room for server in self._chunks.servers.up()],
+            [candidate_of(server).has_space for server in self._chunks.servers.up()],
         )
         if situation != self._situation:
             self._situation = situation

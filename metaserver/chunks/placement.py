@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ...fs.limits import CHUNK_BYTES
 from .domains import Site, Spread, spread_of
 
-ROOM_PARTS = 20
+SPACE_PARTS = 20
 """A disk takes new chunks while one part in so many of it is free, or one chunk."""
 
 
@@ -31,8 +31,8 @@ class Candidate(NamedTuple):
         return Site(self.domain, self.host)
 
     @property
-    def has_room(self) -> bool:
-        return self.free_bytes >= max(1, min(CHUNK_BYTES, self.total_bytes // ROOM_PARTS))
+    def has_space(self) -> bool:
+        return self.free_bytes >= max(1, min(CHUNK_BYTES, self.total_bytes // SPACE_PARTS))
 
 
 def place(
@@ -47,7 +47,7 @@ def place(
 
     ``below(n)`` gives a number from 0 to n - 1. Fewer come back when there are not enough.
     """
-    left = sorted(candidate for candidate in candidates if candidate.has_room)
+    left = sorted(candidate for candidate in candidates if candidate.has_space)
     used = list(beside)
     chosen: list[int] = []
     while left and len(chosen) < wanted:

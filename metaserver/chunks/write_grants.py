@@ -509,7 +509,7 @@ class Grants:
         good = self._servers.good(handle, chunk.version)
         others = [candidate_of(one) for one in self._servers.staying() if one not in good]
         missing = self.minimum(handle) - len(good)
-        return bool(good) and sum(one.has_room for one in others) < missing <= len(others)
+        return bool(good) and sum(one.has_space for one in others) < missing <= len(others)
 
 
 def candidate_of(server: Chunkserver) -> Candidate:

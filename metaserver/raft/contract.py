@@ -150,8 +150,9 @@ class Core(Protocol):
     ``raft/core.py`` has the one implementation; this is what the driver may rely on.
     """
 
-    tells_patience: bool
-    """Whether the other members understand ``HeartbeatReply.patience_ms``. The driver says so."""
+    reports_vote_timeout: bool
+    """Whether the other members understand ``HeartbeatReply.vote_timeout_ms``. The driver says
+    so."""
 
     # --- what is known ---
 

@@ -38,7 +38,7 @@ class Member(Core):
     """See the contract."""
 
     def __init__(self, begin: Begin) -> None:
-        self.tells_patience = False
+        self.reports_vote_timeout = False
         self._state = MemberState(begin)
         self._election = Election(self._state)
         self._ready: Ready | None = None
@@ -185,9 +185,11 @@ class Member(Core):
         state = self._state
         state.leader_heard(sender)
         state.log.commit(message.commit_index)
-        patience_ms = state.timing.election_min_ns // NS_PER_MS if self.tells_patience else 0
+        vote_timeout_ms = (
+            state.timing.election_min_ns // NS_PER_MS if self.reports_vote_timeout else 0
+        )
         last_index = state.log.last_index
-        reply = HeartbeatReply(state.term, message.round, last_index, patience_ms)
+        reply = HeartbeatReply(state.term, message.round, last_index, vote_timeout_ms)
         state.outbox.send(sender, reply)
 
     def _answer_stale(self, sender: int, message: RaftMessage) -> None:

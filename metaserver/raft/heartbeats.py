@@ -35,11 +35,11 @@ class Rounds:
             self.confirmed_ns = self._open.popleft()[1]
 
 
-def lease_ns(timing: Timing, patience_ns: int) -> int:
+def lease_ns(timing: Timing, vote_timeout_ns: int) -> int:
     """How long a lease lasts from the beginning of its round: as long as no voter that answered
-    gives its vote to another, by the slowest of clocks (thesis section 6.4.1). ``patience_ns``: of
-    the least patient voter."""
-    return max(0, patience_ns - patience_ns // timing.drift_parts - timing.drift_ns)
+    gives its vote to another, by the slowest of clocks (thesis section 6.4.1). ``vote_timeout_ns``:
+    of the least patient voter."""
+    return max(0, vote_timeout_ns - vote_timeout_ns // timing.drift_parts - timing.drift_ns)
 
 
 class Heartbeats:
@@ -97,7 +97,7 @@ class Heartbeats:
         that does not tell its patience counts as patient as this member."""
         own_ns = self._timing.election_min_ns
         voters = (self._followers.get(one) for one in self._membership.voters)
-        told_ns = [one.patience_ns for one in voters if one is not None and one.patience_ns]
+        told_ns = [one.vote_timeout_ns for one in voters if one is not None and one.vote_timeout_ns]
         self._lease_ns = lease_ns(self._timing, min([own_ns, *told_ns]))
 
     # --- contact with a majority -----------------------------------------------------------------

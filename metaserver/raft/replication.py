@@ -38,11 +38,11 @@ class Follower:
         "heard_ns",
         "match_index",
         "next_index",
-        "patience_ns",
         "reads_index",
         "round",
         "sent_commit_index",
         "since_ns",
+        "vote_timeout_ns",
     )
 
     def __init__(self, log: RaftLog, now_ns: int) -> None:
@@ -67,7 +67,7 @@ class Follower:
         """While a snapshot is needed: where the logs may agree nevertheless."""
         self.round = 0
         """The last round of heartbeats that it answered."""
-        self.patience_ns = 0
+        self.vote_timeout_ns = 0
         """How long it gives no vote to others after it has heard from a leader; 0: not told."""
         self.heard_ns = 0
         """When it last answered anything; 0: never."""
@@ -185,7 +185,10 @@ class Follower:
         """It answered a heartbeat; whether its patience is another one than before. Messages may be
         lost; what was sent before that heartbeat, and is not there now, is sent again."""
         self.round = max(self.round, reply.round)
-        patience_before_ns, self.patience_ns = self.patience_ns, reply.patience_ms * NS_PER_MS
+        previous_vote_timeout_ns, self.vote_timeout_ns = (
+            self.vote_timeout_ns,
+            reply.vote_timeout_ms * NS_PER_MS,
+        )
         common_index = min(reply.last_index, self._log.last_index)
         if self._flow is Flow.SNAPSHOT:
             if common_index >= self._log.terms.first_index - 1:
@@ -195,7 +198,7 @@ class Follower:
                 self._probing = False
         elif reply.round >= self._checked_round and self.match_index + 1 < self._checked_next:
             self._probe(min(common_index + 1, self._checked_next))
-        return self.patience_ns != patience_before_ns
+        return self.vote_timeout_ns != previous_vote_timeout_ns
 
     def rolled_back(self) -> None:
         """The leader forgot records that it had sent to nobody."""

@@ -82,7 +82,7 @@ def _check_numbers(sender: int, message: RaftMessage) -> None:
         case Heartbeat():
             numbers = (message.commit_index, message.round)
         case HeartbeatReply():
-            numbers = (message.last_index, message.round, message.patience_ms)
+            numbers = (message.last_index, message.round, message.vote_timeout_ms)
         case ReadIndex():
             numbers = (message.index + 1,)
     if numbers and min(numbers) < 0:

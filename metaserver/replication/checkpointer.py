@@ -10,7 +10,7 @@ from collections.abc import Callable
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import MIB, ROOM_LOOK_MS
+from ...fs.limits import MIB, SPACE_LOOK_MS
 from ...fs.log import Once
 from ...fs.ports.clock import Clock
 from ..storage.recovery import Recovered
@@ -95,11 +95,11 @@ class Checkpointer:
         """For ever. CORRUPT: the working copy has lost something, and this process must end."""
         self._plan()
         while True:
-            with trio.move_on_after(ROOM_LOOK_MS / 1000):
+            with trio.move_on_after(SPACE_LOOK_MS / 1000):
                 await self._driver.until(self._has_work)
             self._note_installed()
             try:
-                must_shorten_log = self._is_nearly_full() and await self._make_room()
+                must_shorten_log = self._is_nearly_full() and await self._make_space()
                 if must_shorten_log or (self._is_due() and not await self._add_changes()):
                     await self.make_checkpoint()
             except TideError as error:
@@ -114,10 +114,10 @@ class Checkpointer:
 
     def _is_nearly_full(self) -> bool:
         """As ``SpaceGuard.nearly_full`` says to people."""
-        room = self._checkpoints.room()
-        return room.spare_bytes < room.reserve_bytes
+        space = self._checkpoints.space()
+        return space.spare_bytes < space.reserve_bytes
 
-    async def _make_room(self) -> bool:
+    async def _make_space(self) -> bool:
         """Drop the older checkpoint, and the log behind it, before changes are refused. When they
         are refused all the same, a new checkpoint can replace the rest of the log: whether one is
         to be made."""
@@ -126,18 +126,18 @@ class Checkpointer:
         if needed_from > self._needed_from:
             self._shorten_log(needed_from)
             return False
-        return self._checkpoints.room().spare_bytes < 0 and bool(
+        return self._checkpoints.space().spare_bytes < 0 and bool(
             self._driver.oplog.bytes_behind(self._copy_index)
         )
 
     async def _add_changes(self) -> bool:
         """Add them to the newest checkpoint. False: a new one is to be made."""
-        store, room = self._driver.store, self._checkpoints.room()
+        store, space = self._driver.store, self._checkpoints.space()
         copy_bytes = store.copy_bytes()
         is_log_long = (
             self._driver.oplog.bytes_behind(self._copy_index) * COPY_BYTES_FOR_LOG > copy_bytes
         )
-        if is_log_long or room.spare_bytes < copy_bytes + room.reserve_bytes:
+        if is_log_long or space.spare_bytes < copy_bytes + space.reserve_bytes:
             return False
         store.commit()
         totals = self._driver.state.totals
@@ -155,7 +155,7 @@ class Checkpointer:
         NO_SPACE: the disk has no room for it, and nothing was written. A copy that fails half way
         would have filled the disk for everybody meanwhile.
         """
-        await self._find_room()
+        await self._find_space()
         totals, store = self._driver.state.totals, self._driver.store
         store.commit()
         index, term = totals.applied_index, totals.applied_term
@@ -165,24 +165,24 @@ class Checkpointer:
         needed_from = self._shorten_log(needed_index + 1)
         log.info("checkpoint at %d; the log is kept from %d on", index, needed_from)
 
-    async def _find_room(self) -> None:
+    async def _find_space(self) -> None:
         """Beside the state and its checkpoints, or in the place of the older one."""
         needed_bytes = self._driver.store.copy_bytes()
-        room = self._checkpoints.room()
+        space = self._checkpoints.space()
         # The log grows while the copy is made: so there should be some room left behind it.
-        self.is_cramped = room.spare_bytes < needed_bytes + room.reserve_bytes
+        self.is_cramped = space.spare_bytes < needed_bytes + space.reserve_bytes
         if not self.is_cramped:
             return
         self._shorten_log(await self._checkpoints.drop_spare() + 1)
-        room = self._checkpoints.room()
+        space = self._checkpoints.space()
         # What gives room back may use the first half of the reserve: see ``free_space.py``.
-        missing_bytes = needed_bytes + room.reserve_bytes // 2 - room.free_bytes
+        missing_bytes = needed_bytes + space.reserve_bytes // 2 - space.free_bytes
         if missing_bytes > 0:
             raise TideError(
                 Code.NO_SPACE,
                 f"one takes {-(-needed_bytes // MIB)} MiB, and the disk with the metadata has"
-                f" {room.free_bytes // MIB} MiB left: free {-(-missing_bytes // MIB)} MiB on it, or"
-                " move the folder to a larger one",
+                f" {space.free_bytes // MIB} MiB left: free {-(-missing_bytes // MIB)} MiB on it,"
+                " or move the folder to a larger one",
             )
 
     def _shorten_log(self, needed_from: int) -> int:

@@ -65,7 +65,7 @@ class Driver:
         self._stores = recovered.stores
         self._checkpoints = recovered.checkpoints
         self._clock = clock
-        self._patience_s = 2 * timing.election_min_ns / 1e9
+        self._timeout_s = 2 * timing.election_min_ns / 1e9
         """How long an election may take when all goes well."""
         self._loop = ReadyLoop(core, recovered, hard_state, clock, self.group_clock)
         self._applier = self._loop.applier
@@ -220,7 +220,7 @@ class Driver:
         """
         server = server or self._most_advanced()
         await self._call(lambda now_ns: self.core.transfer(server, now_ns))
-        with trio.move_on_after(2 * self._patience_s):
+        with trio.move_on_after(2 * self._timeout_s):
             await self.until(lambda: self.core.leader == server)
             return
         name = server_name(ServerId(server))
@@ -262,7 +262,7 @@ class Driver:
         """
         if self.lease_holds():
             return
-        with trio.move_on_after(self._patience_s):
+        with trio.move_on_after(self._timeout_s):
             while True:
                 read = self._loop.join_read()
                 await read.answered.wait()

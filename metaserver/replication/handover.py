@@ -9,7 +9,7 @@ from collections.abc import Mapping
 import trio
 
 from ...fs.errors import TideError
-from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, ROOM_LOOK_MS
+from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SPACE_LOOK_MS
 from ...fs.messages.raft import GetMember
 from ...fs.ports.disk import DiskSpace
 from .driver import Driver
@@ -43,11 +43,11 @@ class SpaceHandover:
     async def run(self) -> None:
         """For ever."""
         while True:
-            await trio.sleep(ROOM_LOOK_MS / 1000)
+            await trio.sleep(SPACE_LOOK_MS / 1000)
             space = self._driver.space
             if space is None or not self._driver.leads():
                 continue
-            own = space.room()
+            own = space.space()
             if own.spare_bytes < own.reserve_bytes:
                 await self._hand_over(own)
 

@@ -20,7 +20,7 @@ from ...fs.rpc.wakeups import Doorbell
 from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
 from ..state.effects import Effect
 from ..state.machine import State
-from ..state.versions import PATIENCE_IN_HEARTBEATS, WALL_TIMES
+from ..state.versions import TIMEOUT_IN_HEARTBEATS, WALL_TIMES
 from ..storage.checkpoint import Checkpoint
 from ..storage.hard_state import PATH, HardStateFile
 from ..storage.recovery import Recovered, restart_log
@@ -33,7 +33,7 @@ from .log_tail import AppendSender, LogTail, Send
 from .proposals import Proposal, Proposals
 from .read_index import ReadIndex, ReadRound
 
-RETRY_PROMISE_MS = 1_000
+RETRY_LEASE_MS = 1_000
 
 log = logging.getLogger(__name__)
 
@@ -275,7 +275,7 @@ class ReadyLoop:
             else:
                 self._once.well(PATH, "there is room for term and vote again")
                 return
-            await trio.sleep(RETRY_PROMISE_MS / 1000)
+            await trio.sleep(RETRY_LEASE_MS / 1000)
             self._inbox.clear()
 
     async def _answer_early(self, ready: Ready) -> None:
@@ -308,7 +308,7 @@ class ReadyLoop:
         self._read_index.applied(applied_index)
         if applied_index > before:
             version = self.applier.state.totals.version
-            self._core.tells_patience = version >= PATIENCE_IN_HEARTBEATS
+            self._core.reports_vote_timeout = version >= TIMEOUT_IN_HEARTBEATS
         if self.applier.is_behind:
             await trio.lowlevel.checkpoint()
 

@@ -1,4 +1,4 @@
-"""Makes the core and the driver of a member from what its data folder holds."""
+"""Makes the core and the driver of a member from what its data directory holds."""
 
 import logging
 
@@ -25,7 +25,7 @@ async def start_driver(
 ) -> Driver:
     """A driver that is ready to ``run``. It takes over what was recovered, also when this fails.
 
-    ``founders``: the configuration of ``open_folder``, in force while neither state nor log have
+    ``founders``: the configuration of ``open_directory``, in force while neither state nor log have
     another one. CORRUPT when term and vote are not the last ones.
     """
     try:

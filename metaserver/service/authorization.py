@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.messages import locks, meta, modlog, promises, volumes
+from ...fs.messages import leases, locks, meta, modlog, volumes
 from ...fs.messages.access import ANY_USER, OWNER, Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.hello import CLIENT
@@ -179,6 +179,4 @@ def _changes(request: Request[Any]) -> bool:
         return False
     if isinstance(request, OwnerChange | meta.KeepUpload):
         return True
-    return isinstance(
-        request, meta.Change | promises.Claim | promises.ClaimFree | meta.ReportFailure
-    )
+    return isinstance(request, meta.Change | leases.Claim | leases.ClaimFree | meta.ReportFailure)

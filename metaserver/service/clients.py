@@ -61,7 +61,7 @@ class ClientAdministration:
                 self._evicted[session] = None
                 if len(self._evicted) > EVICTIONS_REMEMBERED:
                     del self._evicted[next(iter(self._evicted))]
-            self._leader.sessions.leases.revoke(session)
+            self._leader.sessions.session_leases.revoke(session)
             if peer := self._leader.connections.peer_of(session):
                 peer.close(_sentence(session))
         return Answer(Done())
@@ -95,14 +95,14 @@ class ClientAdministration:
             pid=record.pid,
             access="" if access is None else access.name,
             address="" if peer is None else peer.address,
-            caches=record.promises,
+            caches=record.leases,
             age_ms=max(0, leader.ports.clock.wall_ns() - record.started_ns) // _MS,
-            idle_ms=sessions.leases.idle_ns(session, now_ns) // _MS,
-            leases=sessions.promises.count_of(session),
+            idle_ms=sessions.session_leases.idle_ns(session, now_ns) // _MS,
+            leases=sessions.leases.count_of(session),
             locks=tables.locks.count(session),
             open_files=sessions.open_files.count_of(session),
-            ending=not sessions.leases.is_alive(session),
-            lease_left_ms=sessions.leases.left_ns(session, now_ns) // _MS,
+            ending=not sessions.session_leases.is_alive(session),
+            lease_left_ms=sessions.session_leases.left_ns(session, now_ns) // _MS,
         )
 
 

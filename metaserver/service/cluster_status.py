@@ -43,7 +43,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
             free_bytes, by_quota = left, True
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - volume.inodes)
-    grows_soon = request.was_refused and leader.trash.gives_room
+    grows_soon = request.was_refused and leader.trash.gives_space
     return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
 
 

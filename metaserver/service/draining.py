@@ -30,7 +30,7 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
         )
     needed_bytes = sum(_stored_bytes(leader, one) for one in going)
     candidates = [candidate_of(one) for one in staying]
-    free_bytes = sum(one.free_bytes for one in candidates if one.has_room)
+    free_bytes = sum(one.free_bytes for one in candidates if one.has_space)
     if needed_bytes > free_bytes:
         return (
             f"{format_size(needed_bytes)} must be moved, and the others have"

@@ -77,7 +77,7 @@ class Leader:
         self.sessions = SessionManager(state, driver, clock, config.session_lease)
         self.recalls = Recalls(state, self.sessions, self.connections, clock, statistics)
         self.coherence = Coherence(
-            state, self.sessions.promises, self.sessions.grace_period, self.recalls
+            state, self.sessions.leases, self.sessions.grace_period, self.recalls
         )
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
@@ -111,7 +111,7 @@ class Leader:
             self.sessions.orphans.wake,
         )
         self.budgets = BudgetRecalls(
-            state, driver, clock, self.sessions.leases, self.connections, self.coherence
+            state, driver, clock, self.sessions.session_leases, self.connections, self.coherence
         )
         self.mutations = Mutations(
             state,

@@ -76,7 +76,7 @@ class MemberView:
             elections=core.elections,
             configuration=self.configuration(),
             lag=self._lag(),
-            spare_bytes=driver.space.room().spare_bytes if driver.space is not None else 0,
+            spare_bytes=driver.space.space().spare_bytes if driver.space is not None else 0,
         )
 
     def storage_problem(self) -> str:

@@ -69,7 +69,7 @@ class Migration:
     def _missing_bytes(self) -> int:
         if self._driver.space is None:
             return 0
-        spare_bytes = self._driver.space.room().spare_bytes
+        spare_bytes = self._driver.space.space().spare_bytes
         return max(0, self._records_left * BYTES_PER_RECORD - spare_bytes)
 
     def notes(self) -> Iterator[str]:

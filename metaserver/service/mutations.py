@@ -25,7 +25,7 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..replication.proposals import Origin
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence, PendingChange
-from ..sessions.orphan_reaper import REAP_PATIENCE_MS
+from ..sessions.orphan_reaper import REAP_TIMEOUT_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
 from ..state.tables.quotas import ReservedError
@@ -143,7 +143,7 @@ class Mutations:
         return mutation
 
     def _check_alive(self, session: int) -> None:
-        if not self._sessions.leases.is_alive(session):
+        if not self._sessions.session_leases.is_alive(session):
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _join(
@@ -231,7 +231,7 @@ class Mutations:
         if sequence != mutation.sequence:
             self._over_quota[slot] = mutation.sequence, now_ns
             return self._sessions.orphans.frees_space
-        return self._sessions.orphans.frees_space and now_ns - since_ns < REAP_PATIENCE_MS * 10**6
+        return self._sessions.orphans.frees_space and now_ns - since_ns < REAP_TIMEOUT_MS * 10**6
 
     def _log(
         self, mutation: Mutation, request: Change[Any], payload: Buffer, in_flight: _InFlight

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONFIRMED_MAX
-from ...fs.messages import locks, meta, modlog, promises
+from ...fs.messages import leases, locks, meta, modlog
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request, as_sent
 from ...fs.replicated_limits import READINGS_MAX
@@ -31,7 +31,7 @@ LINKS_REMEMBERED_MAX = 100_000
 VERIFIED_MAX = 1_024
 """Of the inodes that a session resumes with, the others need a path at their next use."""
 
-LISTS = (promises.ClaimFree, promises.Confirm, promises.GetContents)
+LISTS = (leases.ClaimFree, leases.Confirm, leases.GetContents)
 """What is asked about several inodes is answered for those that the machine may use."""
 _WITHOUT_PATH = (meta.ResumeSession, locks.Unlock, locks.Withdraw)
 _REFUSED = meta.SetAttributes(0)
@@ -105,7 +105,7 @@ class PathAuthorization:
         named = [*request.open_inodes, *request.claims]
         verified = {*filter(is_verified, named[:VERIFIED_MAX])}
         earlier = self._unverified.get(session, ())
-        is_alive = self._sessions.leases.is_alive
+        is_alive = self._sessions.session_leases.is_alive
         self._unverified = {one: of for one, of in self._unverified.items() if is_alive(one)}
         self._unverified[session] = {*named} - verified | {
             inode for inode in earlier if self._has_lease(session, inode)
@@ -191,12 +191,12 @@ class PathAuthorization:
 
     def _has_lease(self, session: int, inode: int, *, exclusive: bool = False) -> bool:
         """Also during its recall, when the session sends its changes and reports open files."""
-        leases = self._sessions.promises
-        recalls = [one for one in leases.pending(NO_SESSION, (inode,)) if one.session == session]
+        held = self._sessions.leases
+        recalls = [one for one in held.pending(NO_SESSION, (inode,)) if one.session == session]
         if not exclusive:
-            return bool(recalls) or session in leases.holders(inode)
+            return bool(recalls) or session in held.holders(inode)
         return inode not in self._unverified.get(session, ()) and (
-            leases.is_exclusive_to(session, inode) or any(inode in one.exclusive for one in recalls)
+            held.is_exclusive_to(session, inode) or any(inode in one.exclusive for one in recalls)
         )
 
     def _is_trash(self, request: meta.Lookup) -> bool:

@@ -27,8 +27,8 @@ from ...fs.messages.chunkservers import (
 from ...fs.messages.clients import EvictClient, ListClients
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
-from ...fs.messages.promises import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
@@ -207,7 +207,7 @@ class Service:
             and type(request) is not Claim
             and not _tells_of_trash(request, number, message)
         ):
-            message = self._recalls.promised(incoming.peer, message)
+            message = self._recalls.leased(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
 
     async def _reply_later(self, incoming: Incoming, answer: Awaitable[Answer]) -> None:
@@ -411,16 +411,16 @@ class Service:
         return session
 
     def _check_alive(self, session: int) -> None:
-        if not self._sessions.leases.is_alive(session):
+        if not self._sessions.session_leases.is_alive(session):
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.leases.lease_ms))
+        return Answer(meta.Alive(self._sessions.session_leases.lease_ms))
 
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
-        entry = StartSession(nonce, request.host, request.pid, request.promises)
+        entry = StartSession(nonce, request.host, request.pid, request.leases)
         self._clients.opening(caller.peer)
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
@@ -428,7 +428,9 @@ class Service:
         self._sessions.opened(opened.session)
         self._bind(caller.peer, opened.session)
         return Answer(
-            meta.SessionOpened(opened.session, self._sessions.leases.lease_ms, SESSION_SLOTS)
+            meta.SessionOpened(
+                opened.session, self._sessions.session_leases.lease_ms, SESSION_SLOTS
+            )
         )
 
     def _bind(self, peer: Peer, session: int) -> None:
@@ -436,7 +438,7 @@ class Service:
         if self._connections.bind(session, peer):
             self._mutations.moved(session)
             record = self._state.session(session)
-            if record is not None and record.promises:
+            if record is not None and record.leases:
                 self._recalls.begin(session)
             self._coherence.session_reclaimed()
 
@@ -463,8 +465,8 @@ class Service:
         self._leader.resume(request.session, request.open_inodes, reserved)
         self._bind(caller.peer, request.session)
         for inode in request.claims:
-            if not self._sessions.promises.reclaim(request.session, inode):
-                self._sessions.leases.revoke(request.session)
+            if not self._sessions.leases.reclaim(request.session, inode):
+                self._sessions.session_leases.revoke(request.session)
                 raise TideError(
                     Code.SESSION_EXPIRED,
                     f"session {request.session} has not held inode {inode} exclusively all the"

@@ -75,7 +75,7 @@ class TrashKeeper:
         """The last applied index that was seen, and since when."""
 
     @property
-    def gives_room(self) -> bool:
+    def gives_space(self) -> bool:
         """Whether full chunkservers are about to have more space."""
         return self._is_purging() or self._state.tables.trash.stored_bytes() > 0
 
@@ -172,12 +172,12 @@ class TrashKeeper:
 
     def _is_disk_full(self) -> bool:
         """That of a chunkserver, or this member's, which has the small files."""
-        room = None if self._driver.space is None else self._driver.space.room()
-        if room is not None and room.spare_bytes < room.reserve_bytes:
+        space = None if self._driver.space is None else self._driver.space.space()
+        if space is not None and space.spare_bytes < space.reserve_bytes:
             return True
         return any(
             server.free_bytes * FREE_PARTS < server.total_bytes
-            or not candidate_of(server).has_room
+            or not candidate_of(server).has_space
             or server.is_short_of_space
             for server in self._chunks.servers.up()
         )

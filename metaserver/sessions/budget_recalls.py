@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKOFF_MAX_MS, BUSY_DELAY_MS
+from ...fs.messages.leases import Recall
 from ...fs.messages.meta import Change
 from ...fs.messages.modlog import Reintegrate
-from ...fs.messages.promises import Recall
 from ...fs.messages.quotas import BUDGETS, Owner, ReserveBudgets
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
@@ -28,7 +28,7 @@ from ..state.tables.budgets import Selection
 from ..state.tables.quotas import ReservedError
 from .coherence import Coherence
 from .connections import SessionConnections
-from .leases import Leases
+from .session_leases import SessionLeases
 
 WITHHELD_MS = 2 * BACKOFF_MAX_MS
 """How long an owner gets no budget after a change has had to wait for its budgets."""
@@ -45,14 +45,14 @@ class BudgetRecalls:
         state: State,
         driver: Driver,
         clock: PauseAwareClock,
-        leases: Leases,
+        session_leases: SessionLeases,
         connections: SessionConnections,
         coherence: Coherence,
     ) -> None:
         self._tables = state.tables
         self._driver = driver
         self._clock = clock
-        self._leases = leases
+        self._session_leases = session_leases
         self._connections = connections
         self._coherence = coherence
         self._recalled: set[int] = set()
@@ -128,11 +128,11 @@ class BudgetRecalls:
     async def _recall(self, session: int, peer: Peer) -> bool:
         """Whether the session has sent all changes that its budgets cover."""
         try:
-            await peer.call(Recall([BUDGETS]), timeout_ms=self._leases.lease_ms)
+            await peer.call(Recall([BUDGETS]), timeout_ms=self._session_leases.lease_ms)
         except TideError as error:
             if error.code is not Code.BUSY and not peer.closed:
                 log.warning("session %d is revoked: it keeps its budgets (%s)", session, error)
-                self._leases.revoke(session)
+                self._session_leases.revoke(session)
                 peer.close("its session is revoked: it did not give back its budgets")
             return False
         return self._connections.peer_of(session) is peer

@@ -21,7 +21,7 @@ from typing import Any, TypeAlias
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import CLAIM_PATIENCE_MS
+from ...fs.limits import CLAIM_TIMEOUT_MS
 from ...fs.messages.base import Request
 from ...fs.messages.locks import LockKind
 from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
@@ -32,7 +32,7 @@ from ..state.machine import State
 from ..state.read_requests import Answer
 from .counted_marks import NO_SESSION, CountedMarks
 from .grace_period import GracePeriod
-from .promises import Promises
+from .leases import Leases
 from .read_write_sets import (
     Inodes,
     Names,
@@ -88,10 +88,10 @@ class Coherence:
     """Decides under one leader which requests may proceed, and which must wait for recalls."""
 
     def __init__(
-        self, state: State, promises: Promises, grace_period: GracePeriod, recalls: Recalls
+        self, state: State, leases: Leases, grace_period: GracePeriod, recalls: Recalls
     ) -> None:
         self._state = state
-        self._promises = promises
+        self._leases = leases
         self._grace_period = grace_period
         self._recalls = recalls
         self._changing_names = CountedMarks[tuple[int, bytes]]()
@@ -112,7 +112,7 @@ class Coherence:
 
     def session_reclaimed(self) -> None:
         """A session that was missing after the failover may have resumed or ended."""
-        if self._grace_period.promise_holders < 2 or self._grace_period.log_owners < 2:
+        if self._grace_period.lease_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
 
@@ -138,7 +138,7 @@ class Coherence:
     def begin(self, session: int, change: Change[Any]) -> PendingChange:
         """Mark a change as pending, until ``end``. It may be proposed once it ``is_free``."""
         inodes = self._write_set(change)
-        self._promises.changing.add(session, inodes)
+        self._leases.changing.add(session, inodes)
         if isinstance(change, _OF_SCOPES):
             self._scope_changes += 1
             self._barriers += 1
@@ -153,17 +153,17 @@ class Coherence:
         inodes = (*self._write_set(change), *read_set(self._state, change))
         return not (
             self._concerns_missing(session, change, inodes)
-            or self._promises.is_exclusive_elsewhere(session, inodes)
+            or self._leases.is_exclusive_elsewhere(session, inodes)
         )
 
     def is_free(self, pending: PendingChange) -> bool:
         """Whether no other session is known to rely on what the change affects."""
-        session, promises = pending.session, self._promises
+        session, leases = pending.session, self._leases
         return not (
             self._concerns_missing(session, pending.change, pending.inodes)
             or (self._changing_names and self._resolves_changing_names(pending.change))
-            or promises.conflicts(session, pending.inodes)
-            or (promises.has_exclusive and self._reads_exclusive(session, pending.change))
+            or leases.conflicts(session, pending.inodes)
+            or (leases.has_exclusive and self._reads_exclusive(session, pending.change))
         )
 
     async def wait_free(self, pending: PendingChange) -> None:
@@ -184,7 +184,7 @@ class Coherence:
         or may have changed what decides its outcome."""
         grace_period = self._grace_period
         if not (
-            grace_period.others_may_have_promises(session)
+            grace_period.others_may_have_leases(session)
             or grace_period.others_may_have_changes(session)
         ):
             return False
@@ -205,7 +205,7 @@ class Coherence:
 
     def end(self, pending: PendingChange) -> None:
         """The outcome of the change is known."""
-        self._promises.changing.remove(pending.session, pending.inodes)
+        self._leases.changing.remove(pending.session, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
@@ -215,9 +215,9 @@ class Coherence:
     def detach(self, pending: PendingChange) -> None:
         """Its session continues on another connection, and may never hear of the outcome. For the
         promises that it is given there, the change is one of another session."""
-        self._promises.changing.remove(pending.session, pending.inodes)
+        self._leases.changing.remove(pending.session, pending.inodes)
         pending.session = NO_SESSION
-        self._promises.changing.add(NO_SESSION, pending.inodes)
+        self._leases.changing.add(NO_SESSION, pending.inodes)
 
     def _one_finished(self) -> None:
         if self._finished is not None:
@@ -235,14 +235,14 @@ class Coherence:
         )
 
     def _reads_exclusive(self, session: int, request: Request[Any]) -> bool:
-        return self._promises.is_exclusive_elsewhere(session, read_set(self._state, request))
+        return self._leases.is_exclusive_elsewhere(session, read_set(self._state, request))
 
     async def _recall_for(self, pending: PendingChange) -> None:
-        session, written, promises = pending.session, pending.inodes, self._promises
+        session, written, leases = pending.session, pending.inodes, self._leases
         read = read_set(self._state, pending.change)
-        self._recalls.send(promises.recall(session, (*written, *self._removed_next(pending))))
-        self._recalls.send(promises.recall_exclusive(session, read))
-        recalls = promises.pending(session, written) + promises.pending_exclusive(session, read)
+        self._recalls.send(leases.recall(session, (*written, *self._removed_next(pending))))
+        self._recalls.send(leases.recall_exclusive(session, read))
+        recalls = leases.pending(session, written) + leases.pending_exclusive(session, read)
         await self._recalls.wait_complete(recalls)
 
     def _removed_next(self, pending: PendingChange) -> list[int]:
@@ -261,7 +261,7 @@ class Coherence:
         found = names.find(directory, change.name)
         listed = () if found is None else names.listing(change.parent, found.cookie)
         found_next = [entry.inode for entry in islice(listed, RECALLED_AHEAD)]
-        elsewhere = self._promises.is_exclusive_elsewhere
+        elsewhere = self._leases.is_exclusive_elsewhere
         return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
 
     def _write_set(self, change: Change[Any]) -> Inodes:
@@ -269,13 +269,13 @@ class Coherence:
         their holders make changes in advance, which must be applied first."""
         found = write_set(self._state, change)
         if isinstance(change, RemoveSnapshot):
-            return (*found, *self._promises.held_among(snapshot_inodes(self._state, change)))
-        return (*found, *self._promises.exclusive) if isinstance(change, _OF_ALL) else found
+            return (*found, *self._leases.held_among(snapshot_inodes(self._state, change)))
+        return (*found, *self._leases.exclusive) if isinstance(change, _OF_ALL) else found
 
     def _extend_write_set(self, pending: PendingChange) -> None:
         found, known = self._write_set(pending.change), set(pending.inodes)
         more = tuple(inode for inode in found if inode not in known)
-        self._promises.changing.add(pending.session, more)
+        self._leases.changing.add(pending.session, more)
         pending.inodes += more
 
     def claim_created(self, session: int, inodes: Sequence[int]) -> None:
@@ -285,18 +285,18 @@ class Coherence:
 
         A repeated batch has created it before: others may know it by now, and change it.
         """
-        if self._recalls.wants_promises(session):
-            self._recalls.make_room(len(inodes))
+        if self._recalls.wants_leases(session):
+            self._recalls.make_space(len(inodes))
             for inode in inodes:
                 if self._state.tables.inodes.get(inode) is None:
-                    self._promises.reclaim(session, inode)
+                    self._leases.reclaim(session, inode)
 
     # --- reads -------------------------------------------------------------------------------
 
     @property
     def is_state_current(self) -> bool:
         """Whether no session can hold changes that are not in the state."""
-        return not (self._promises.has_exclusive or self._grace_period.log_owners)
+        return not (self._leases.has_exclusive or self._grace_period.log_owners)
 
     def read(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """The answer to a read of ``session`` (0: of none).
@@ -306,7 +306,7 @@ class Coherence:
         holds all of it exclusively itself.
         """
         is_settled = not self._grace_period.others_may_have_changes(session)
-        if is_settled and not self._promises.has_exclusive:
+        if is_settled and not self._leases.has_exclusive:
             return answer()
         try:
             return self._read_now(session, request, answer)
@@ -342,7 +342,7 @@ class Coherence:
         return found
 
     def _check_shared(self, session: int, inodes: Inodes) -> None:
-        if self._promises.is_exclusive_elsewhere(session, inodes):
+        if self._leases.is_exclusive_elsewhere(session, inodes):
             raise _HeldExclusivelyError(inodes)
 
     async def _read_after_recall(
@@ -356,8 +356,8 @@ class Coherence:
             inodes = error.inodes
             self._reading.add(session, inodes)
             try:
-                self._recalls.send(self._promises.recall_exclusive(session, inodes))
-                await self._recalls.wait_complete(self._promises.pending_exclusive(session, inodes))
+                self._recalls.send(self._leases.recall_exclusive(session, inodes))
+                await self._recalls.wait_complete(self._leases.pending_exclusive(session, inodes))
                 found = self._read_now(session, request, answer)
             except _HeldExclusivelyError as again:
                 error = again
@@ -377,17 +377,17 @@ class Coherence:
         mine, turn = (inode,), object()
         queue = self._claims.setdefault(inode, [])
         queue.append(turn)
-        self._promises.claiming.add(session, mine)
+        self._leases.claiming.add(session, mine)
         try:
-            with trio.move_on_after(CLAIM_PATIENCE_MS / 1000):
+            with trio.move_on_after(CLAIM_TIMEOUT_MS / 1000):
                 while queue[0] is not turn:
                     await self._wait_next_finished()
                 await self._wait_unused(session, inode)
-                if is_connected() and self._recalls.make_room(1):
-                    self._promises.claim(session, inode)
+                if is_connected() and self._recalls.make_space(1):
+                    self._leases.claim(session, inode)
                     return True
         finally:
-            self._promises.claiming.remove(session, mine)
+            self._leases.claiming.remove(session, mine)
             queue.remove(turn)
             if not queue:
                 del self._claims[inode]
@@ -397,20 +397,20 @@ class Coherence:
     def claim_free(self, session: int, inodes: Sequence[int], *, scoped: bool = False) -> list[int]:
         """Promise exclusively those of the inodes that no other session uses and that the session
         can change in advance; which these are. ``scoped``: see ``Claim``."""
-        if self._barriers or not self._recalls.make_room(len(inodes)):
+        if self._barriers or not self._recalls.make_space(len(inodes)):
             return []
         found = [inode for inode in inodes if self._is_free_to_claim(session, inode, scoped)]
         for inode in found:
-            self._promises.claim(session, inode)
+            self._leases.claim(session, inode)
         return found
 
     def _is_free_to_claim(self, session: int, inode: int, scoped: bool) -> bool:
-        promises = self._promises
+        leases = self._leases
         return self._state.tables.inodes.get(inode) is not None and not (
             self._may_be_held_by_missing(session, inode)
-            or promises.conflicts(session, (inode,))
-            or promises.changing.by_others(session, inode)
-            or promises.claiming.by_others(session, inode)
+            or leases.conflicts(session, (inode,))
+            or leases.changing.by_others(session, inode)
+            or leases.claiming.by_others(session, inode)
             or self._reading.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
@@ -418,7 +418,7 @@ class Coherence:
 
     def _may_be_held_by_missing(self, session: int, inode: int) -> bool:
         grace_period = self._grace_period
-        return grace_period.others_may_have_promises(session) and grace_period.may_know(
+        return grace_period.others_may_have_leases(session) and grace_period.may_know(
             session, (inode,)
         )
 
@@ -433,16 +433,16 @@ class Coherence:
     async def _wait_unused(self, session: int, inode: int) -> None:
         """Return when no other session is promised the inode, changes it, or waits to read it. So a
         session that claims it again and again does not keep all others waiting."""
-        mine, promises = (inode,), self._promises
+        mine, leases = (inode,), self._leases
         while True:
             if self._may_be_held_by_missing(session, inode):
                 await self._reclaimed.wait()
-            elif promises.conflicts(session, mine):
-                self._recalls.send(promises.recall(session, mine))
-                await self._recalls.wait_complete(promises.pending(session, mine))
+            elif leases.conflicts(session, mine):
+                self._recalls.send(leases.recall(session, mine))
+                await self._recalls.wait_complete(leases.pending(session, mine))
             elif (
                 self._barriers
-                or promises.changing.by_others(session, inode)
+                or leases.changing.by_others(session, inode)
                 or self._reading.by_others(session, inode)
             ):
                 await self._wait_next_finished()

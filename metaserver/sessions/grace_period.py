@@ -10,7 +10,7 @@ an inode that is created in this term. So each session can go on with those.
 from collections.abc import Collection, Iterable
 
 from ..state.records import SessionRecord
-from .promises import Promises
+from .leases import Leases
 
 
 class GracePeriod:
@@ -20,23 +20,23 @@ class GracePeriod:
         self,
         sessions: Iterable[SessionRecord] = (),
         with_logs: Collection[int] = (),
-        promises: Promises | None = None,
+        leases: Leases | None = None,
         next_inode: int = 0,
     ) -> None:
         """``with_logs``: the sessions that may hold changes which they have not sent yet.
-        ``promises``: those of this leader. ``next_inode``: from this number on, inodes are created
+        ``leases``: those of this leader. ``next_inode``: from this number on, inodes are created
         in this term."""
         records = list(sessions)
         self._all = {record.session for record in records}
-        self._with_promises = {record.session for record in records if record.promises}
+        self._with_leases = {record.session for record in records if record.leases}
         self._with_logs = self._all.intersection(with_logs)
-        self._promises = promises or Promises()
+        self._leases = leases or Leases()
         self._next_inode = next_inode
 
     def reclaimed(self, session: int) -> None:
         """The session has said what it holds, or is over."""
         self._all.discard(session)
-        self._with_promises.discard(session)
+        self._with_leases.discard(session)
         self._with_logs.discard(session)
 
     @property
@@ -45,9 +45,9 @@ class GracePeriod:
         return bool(self._all)
 
     @property
-    def promise_holders(self) -> int:
+    def lease_holders(self) -> int:
         """How many missing sessions may hold promises."""
-        return len(self._with_promises)
+        return len(self._with_leases)
 
     @property
     def log_owners(self) -> int:
@@ -58,14 +58,14 @@ class GracePeriod:
         """Whether a missing session other than this one may hold changes."""
         return len(self._with_logs) > (session in self._with_logs)
 
-    def others_may_have_promises(self, session: int) -> bool:
+    def others_may_have_leases(self, session: int) -> bool:
         """Whether a missing session other than this one may hold promises."""
-        return len(self._with_promises) > (session in self._with_promises)
+        return len(self._with_leases) > (session in self._with_leases)
 
     def may_know(self, session: int, inodes: Iterable[int]) -> bool:
         """Whether a session that is missing, other than this one, can have been promised one of
         these inodes."""
         return any(
-            inode < self._next_inode and not self._promises.is_exclusive_to(session, inode)
+            inode < self._next_inode and not self._leases.is_exclusive_to(session, inode)
             for inode in inodes
         )

@@ -1,90 +1,308 @@
-"""Until when each session is alive, by the leader's clock. Pure: every call is given the time.
+"""Which session was promised what about which inode (``fs/messages/leases.py``). Pure.
 
-For the client a lease of ``lease_ms`` begins when it *sent* its request. The leader waits longer,
-by as much as the two clocks may drift apart, so the client always stops first.
+A promise is *held* until it is recalled. The recall is *pending* until the session has answered
+it, has begun anew, or has ended. So a promise that is made again after a recall is a promise of its
+own, and a change that must wait knows which recalls it waits for.
 """
 
-from ...fs.limits import CLOCK_DRIFT_MS, CLOCK_DRIFT_PARTS
+import heapq
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 
-_MS = 10**6
+from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
+from .counted_marks import NO_SESSION, CountedMarks
+
+GENERATION = 256
+"""So many promises in a row are of one age: they share one number instead of having one each."""
+
+
+class PendingRecall:
+    """What one session is to give up. ``exclusive``: the inodes that it held exclusively."""
+
+    __slots__ = ("_then", "exclusive", "inodes", "is_complete", "session")
+
+    def __init__(self, session: int, inodes: tuple[int, ...], exclusive: frozenset[int]) -> None:
+        self.session = session
+        self.inodes = inodes
+        self.exclusive = exclusive
+        self.is_complete = False
+        self._then: list[Callable[[PendingRecall], None]] = []
+
+    def then(self, call: Callable[["PendingRecall"], None]) -> None:
+        """Have it called when the recall is complete, which it is not yet."""
+        self._then.append(call)
+
+    def finish(self) -> None:
+        """For the table: the recall is complete."""
+        self.is_complete = True
+        for call in self._then:
+            call(self)
 
 
 class Leases:
-    """One deadline for each living session."""
+    """All promises of one leader, and what prevents new ones."""
 
-    def __init__(self, lease_ms: int, *, earlier_ms: int = 0, now_ns: int = 0) -> None:
-        """``earlier_ms``: the longest lease that earlier leaders may have given. It may have begun
-        just before ``now_ns``, so no session expires within it."""
-        self.lease_ms = lease_ms
-        self._wait_ns = _waited_ns(lease_ms)
-        self.earlier_until_ns = now_ns + _waited_ns(earlier_ms) if earlier_ms else 0
-        self._deadlines: dict[int, int] = {}
-        self._expired: set[int] = set()
-        self._revoked: set[int] = set()
+    def __init__(self, most: int = LEASES_MAX) -> None:
+        self.most = most
+        self.count = 0
+        """Promises that are held."""
+        self.changing = CountedMarks[int]()
+        """Inodes of pending changes."""
+        self.claiming = CountedMarks[int]()
+        """Inodes that a session waits to hold exclusively."""
+        self._inodes: dict[int, dict[int, int]] = {}
+        """What each session holds, the oldest first, with its generation."""
+        self._holders: dict[int, int | set[int]] = {}
+        """By inode: the only session that holds it, or at least two of them."""
+        self._exclusive: dict[int, int] = {}
+        self._pending: dict[int, dict[PendingRecall, None]] = {}
+        """Pending recalls by inode, in the order in which they were made."""
+        self._pending_by_session: dict[int, dict[PendingRecall, None]] = {}
+        """Pending recalls by session."""
+        self._pending_exclusive = 0
+        self._made = 0
+        self._generation = 0
 
-    def renew(self, session: int, now_ns: int) -> None:
-        """The session was heard of. That has no effect if it has expired or is revoked."""
-        if session not in self._expired and session not in self._revoked:
-            # Removed first: the dict stays in the order of the deadlines.
-            self._deadlines.pop(session, None)
-            self._deadlines[session] = now_ns + self._wait_ns
+    # --- making ------------------------------------------------------------------------------
 
-    def is_alive(self, session: int) -> bool:
-        return session in self._deadlines and session not in self._revoked
+    def lease(self, session: int, inodes: Collection[int]) -> bool:
+        """Make shared promises on all of these inodes, or none: False when another session changes,
+        claims, or exclusively holds one of them. What is held already stays as it is. See
+        ``lacks_space``."""
+        if not all(self.may_lease(session, inode) for inode in inodes):
+            return False
+        for inode in inodes:
+            self._hold(session, inode)
+        return True
 
-    def expire(self, now_ns: int) -> list[int]:
-        """Sessions whose lease has just ended."""
-        if now_ns < self.earlier_until_ns:
-            return []
-        expired: list[int] = []
-        for session, deadline_ns in self._deadlines.items():
-            if deadline_ns > now_ns:
-                break
-            expired.append(session)
-        for session in expired:
-            del self._deadlines[session]
-            self._expired.add(session)
-        self._revoked.difference_update(expired)
-        return expired
+    def may_lease(self, session: int, inode: int) -> bool:
+        """Whether a shared promise is possible now."""
+        return not (
+            self.changing.by_others(session, inode)
+            or self.claiming.by_others(session, inode)
+            or self._exclusive.get(inode, session) != session
+        )
 
-    def revoke(self, session: int) -> None:
-        """Refuse the session from now on. It still expires at its deadline and not before: until
-        then its client may rely on the lease, for it may not know yet that it is revoked."""
-        if session in self._deadlines:
-            self._revoked.add(session)
+    def claim(self, session: int, inode: int) -> None:
+        """Make an exclusive promise. There is no conflict (asserted)."""
+        assert not self.changing.by_others(session, inode), inode
+        assert not self.conflicts(session, (inode,)), inode
+        self._hold(session, inode)
+        self._exclusive[inode] = session
 
-    def expire_now(self, session: int) -> None:
-        """The client has given the session up, so nothing relies on the rest of its lease."""
-        if self._deadlines.pop(session, None) is not None:
-            self._revoked.discard(session)
-            self._expired.add(session)
+    def reclaim(self, session: int, inode: int) -> bool:
+        """Restore an exclusive promise that the session has held all the time; False: it has not. A
+        change that waits for it recalls it again."""
+        if self.conflicts(session, (inode,)):
+            return False
+        self._hold(session, inode)
+        self._exclusive[inode] = session
+        return True
 
-    def idle_ns(self, session: int, now_ns: int) -> int:
-        """The time since the last renewal; a whole lease if the session has expired."""
-        return max(0, now_ns + self._wait_ns - self._deadlines.get(session, now_ns))
+    def count_of(self, session: int) -> int:
+        """The number of inodes that are promised to the session."""
+        return len(self._inodes.get(session, ()))
 
-    def left_ns(self, session: int, now_ns: int) -> int:
-        """The time until the session expires without a renewal."""
-        if session not in self._deadlines:
-            return 0
-        return max(self._deadlines[session], self.earlier_until_ns, now_ns) - now_ns
+    def lacks_space(self, more: int) -> bool:
+        """Whether so many more would be too many: ``recall_oldest`` first."""
+        return self.count + more > self.most
 
-    def expired(self) -> list[int]:
-        """Sessions that expired and whose end is not in the log yet."""
-        return sorted(self._expired)
+    def _hold(self, session: int, inode: int) -> None:
+        held = self._inodes.setdefault(session, {})
+        if inode in held:
+            return
+        held[inode] = self._generation
+        self.count += 1
+        self._made += 1
+        if self._made % GENERATION == 0:
+            self._generation += 1
+        holders = self._holders.get(inode)
+        if holders is None:
+            self._holders[inode] = session
+        elif isinstance(holders, set):
+            holders.add(session)
+        else:
+            self._holders[inode] = {holders, session}
+
+    # --- conflicts and recalls ---------------------------------------------------------------
+
+    @property
+    def has_exclusive(self) -> bool:
+        """Whether any exclusive promise is held, or its recall is pending."""
+        return bool(self._exclusive) or self._pending_exclusive > 0
+
+    @property
+    def exclusive(self) -> tuple[int, ...]:
+        """All inodes that are held exclusively, or were until a recall that is pending."""
+        recalls = (one for of_one in self._pending_by_session.values() for one in of_one)
+        return (*self._exclusive, *(inode for one in recalls for inode in sorted(one.exclusive)))
+
+    def exclusive_by_session(self) -> dict[int, list[int]]:
+        """What each session holds exclusively."""
+        found: dict[int, list[int]] = {}
+        for inode, session in self._exclusive.items():
+            found.setdefault(session, []).append(inode)
+        return found
+
+    def downgrade(self, session: int, inodes: Iterable[int]) -> None:
+        """Its exclusive promises on these are shared ones from now on."""
+        for inode in inodes:
+            if self._exclusive.get(inode) == session:
+                del self._exclusive[inode]
+
+    def held_among(self, inodes: range) -> list[int]:
+        """Those on which any session holds a promise. This looks at all promises."""
+        return [inode for inode in self._holders if inode in inodes]
+
+    def holders(self, inode: int) -> list[int]:
+        """The sessions that hold a promise on it."""
+        return self._others(NO_SESSION, inode)
+
+    def exclusive_to(self, session: int) -> list[int]:
+        """What a session holds exclusively, or held until a recall that is pending."""
+        found = {inode for inode in self._inodes.get(session, ()) if inode in self._exclusive}
+        for one in self._pending_by_session.get(session, ()):
+            found |= one.exclusive
+        return sorted(found)
+
+    def is_exclusive_to(self, session: int, inode: int) -> bool:
+        """Whether this session holds it exclusively."""
+        return self._exclusive.get(inode) == session
+
+    def is_exclusive_elsewhere(self, session: int, inodes: Iterable[int]) -> bool:
+        """Whether another session holds one of these exclusively, or its recall is pending."""
+        for inode in inodes:
+            if self._exclusive.get(inode, session) != session:
+                return True
+            if self._pending_exclusive and self.pending_exclusive(session, (inode,)):
+                return True
+        return False
+
+    def conflicts(self, session: int, inodes: Iterable[int]) -> bool:
+        """Whether other sessions hold promises on these, or recalls of such are pending."""
+        for inode in inodes:
+            holders = self._holders.get(inode)
+            if holders is not None and holders != session:
+                return True
+            if self._pending and any(
+                one.session != session for one in self._pending.get(inode, ())
+            ):
+                return True
+        return False
+
+    def recall(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
+        """Recall what other sessions hold on these: one PendingRecall for each session, or as many
+        as it takes to fit them into messages."""
+        found: dict[int, list[int]] = {}
+        for inode in dict.fromkeys(inodes):  # a listing may name one several times
+            for holder in self._others(session, inode):
+                found.setdefault(holder, []).append(inode)
+        return [
+            self._recall(holder, held[start : start + LEASES_RECALLED_AT_ONCE])
+            for holder, held in found.items()
+            for start in range(0, len(held), LEASES_RECALLED_AT_ONCE)
+        ]
+
+    def recall_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
+        """As ``recall``, only exclusive promises."""
+        return self.recall(session, [inode for inode in inodes if inode in self._exclusive])
+
+    def pending(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
+        """Pending recalls of what other sessions held on these."""
+        found = {
+            one: None
+            for inode in inodes
+            for one in self._pending.get(inode, ())
+            if one.session != session
+        }
+        return list(found)
+
+    def pending_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
+        """As ``pending``, only of exclusive promises."""
+        found = {
+            one: None
+            for inode in inodes
+            for one in self._pending.get(inode, ())
+            if one.session != session and inode in one.exclusive
+        }
+        return list(found)
+
+    def recall_oldest(self, count: int) -> list[PendingRecall]:
+        """Recall the ``count`` oldest promises of all sessions: one PendingRecall for each."""
+        of_each = [self._by_age(session) for session in self._inodes]
+        found: dict[int, list[int]] = {}
+        for _, session, inode in islice(heapq.merge(*of_each), count):
+            found.setdefault(session, []).append(inode)
+        return [self._recall(session, held) for session, held in found.items()]
+
+    def _others(self, session: int, inode: int) -> list[int]:
+        holders = self._holders.get(inode)
+        if isinstance(holders, set):
+            return sorted(holders - {session})
+        return [] if holders is None or holders == session else [holders]
+
+    def _by_age(self, session: int) -> Iterator[tuple[int, int, int]]:
+        for inode, generation in self._inodes[session].items():
+            yield generation, session, inode
+
+    def _recall(self, session: int, inodes: list[int]) -> PendingRecall:
+        exclusive = frozenset(i for i in inodes if self._exclusive.get(i) == session)
+        recall = PendingRecall(session, tuple(inodes), exclusive)
+        self._pending_by_session.setdefault(session, {})[recall] = None
+        self._pending_exclusive += bool(exclusive)
+        for inode in inodes:
+            self._drop(session, inode)
+            self._pending.setdefault(inode, {})[recall] = None
+        return recall
+
+    # --- ends --------------------------------------------------------------------------------
+
+    @property
+    def pending_count(self) -> int:
+        """How many recalls are pending."""
+        return sum(map(len, self._pending_by_session.values()))
+
+    def complete(self, recall: PendingRecall) -> None:
+        """The recall was answered, or is not needed any more. A second call does nothing."""
+        if recall.is_complete:
+            return
+        _discard(self._pending_by_session, recall.session, recall)
+        self._pending_exclusive -= bool(recall.exclusive)
+        for inode in recall.inodes:
+            _discard(self._pending, inode, recall)
+        recall.finish()
 
     def end(self, session: int) -> None:
-        """The session is over."""
-        self._deadlines.pop(session, None)
-        self._expired.discard(session)
-        self._revoked.discard(session)
+        """The session is over, or begins anew: it holds nothing, and its recalls are complete."""
+        for inode in list(self._inodes.get(session, ())):
+            self._drop(session, inode)
+        for recall in list(self._pending_by_session.get(session, ())):
+            self.complete(recall)
 
-    def next_deadline_ns(self) -> int | None:
-        """When the next session expires; None when there is no session."""
-        first_ns = next(iter(self._deadlines.values()), None)
-        return None if first_ns is None else max(first_ns, self.earlier_until_ns)
+    def forget(self, inodes: Iterable[int]) -> None:
+        """These inodes are deleted. Nothing about them will change, so no promise is needed."""
+        for inode in inodes:
+            for holder in self.holders(inode):
+                self._drop(holder, inode)
+
+    def _drop(self, session: int, inode: int) -> None:
+        held = self._inodes[session]
+        del held[inode]
+        if not held:
+            del self._inodes[session]
+        self.count -= 1
+        self._exclusive.pop(inode, None)
+        holders = self._holders[inode]
+        if isinstance(holders, set):
+            holders.discard(session)
+            if len(holders) == 1:
+                self._holders[inode] = holders.pop()
+        else:
+            del self._holders[inode]
 
 
-def _waited_ns(lease_ms: int) -> int:
-    """How long the leader waits: until the lease is over by the slowest clock of a client."""
-    return int((lease_ms + lease_ms / CLOCK_DRIFT_PARTS + CLOCK_DRIFT_MS) * _MS)
+def _discard(table: dict[int, dict[PendingRecall, None]], key: int, recall: PendingRecall) -> None:
+    found = table[key]
+    del found[recall]
+    if not found:
+        del table[key]

@@ -16,15 +16,15 @@ from ..replication.driver import Driver
 from ..state.entries import Reap
 from ..state.machine import State
 from .kept_uploads import KeptUploads
+from .leases import Leases
 from .open_files import OpenFiles
-from .promises import Promises
 
 REAPED_AT_ONCE = 100
 """With snapshots, each inode takes about 0.15 ms of CPU."""
 LOOK_MS = 1_000
 """How often to look for such leftovers."""
 RETRY_MS = 1_000
-REAP_PATIENCE_MS = 3_000
+REAP_TIMEOUT_MS = 3_000
 """A client that closes a file says so some 100 ms later, or more under load."""
 
 log = logging.getLogger(__name__)
@@ -38,13 +38,13 @@ class OrphanReaper:
         state: State,
         driver: Driver,
         open_files: OpenFiles,
-        promises: Promises,
+        leases: Leases,
         now_ns: Callable[[], int],
     ) -> None:
         self._state = state
         self._driver = driver
         self._open_files = open_files
-        self._promises = promises
+        self._leases = leases
         self._now_ns = now_ns
         self._waiting: dict[int, None] = {}
         """Inodes to delete, in the order in which they came."""
@@ -114,7 +114,7 @@ class OrphanReaper:
         quota until it is deleted, which waits for the client to say that it has closed it."""
         if self._orphaned_ns is None:
             return False
-        is_fresh = self._now_ns() - self._orphaned_ns < REAP_PATIENCE_MS * 10**6
+        is_fresh = self._now_ns() - self._orphaned_ns < REAP_TIMEOUT_MS * 10**6
         return is_fresh and self._state.has_orphans()
 
     async def run(self) -> None:
@@ -146,4 +146,4 @@ class OrphanReaper:
         else:
             # An inode in the trash may be restored, and its holders still rely on their leases.
             inodes = self._state.tables.inodes
-            self._promises.forget([one for one in unused if inodes.get(one) is None])
+            self._leases.forget([one for one in unused if inodes.get(one) is None])

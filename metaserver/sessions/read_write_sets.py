@@ -11,7 +11,7 @@ from ...fs.attributes import MODE_XATTR
 from ...fs.codec import unpack
 from ...fs.errors import TideError
 from ...fs.limits import NAME_MAX_BYTES
-from ...fs.messages import access, locks, meta, modlog, promises, quotas, snapshots, trash, volumes
+from ...fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, trash, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
@@ -55,7 +55,7 @@ def read_set(state: State, request: Request[Any]) -> Inodes:
 
 
 def reply_set(reply: Message) -> Inodes:
-    """The inodes that a reply which can be ``promised`` tells of."""
+    """The inodes that a reply which can be ``leased`` tells of."""
     find = REPLY_SETS.get(type(reply))
     return NONE if find is None else find(reply)
 
@@ -303,7 +303,7 @@ def _of_listing(reply: meta.Listing) -> Inodes:
     return (reply.directory.inode, *(entry.attributes.inode for entry in reply.entries))
 
 
-def _of_many(reply: promises.Nodes | promises.Contents) -> Inodes:
+def _of_many(reply: leases.Nodes | leases.Contents) -> Inodes:
     return tuple(attributes.inode for attributes in reply.attributes)
 
 
@@ -312,7 +312,7 @@ REPLY_SETS: dict[type[Message], Callable[[Any], Inodes]] = {
     meta.Node: _of_one,
     meta.Content: _of_one,
     meta.Listing: _of_listing,
-    promises.Claimed: _of_one,
-    promises.Nodes: _of_many,
-    promises.Contents: _of_many,
+    leases.Claimed: _of_one,
+    leases.Nodes: _of_many,
+    leases.Contents: _of_many,
 }

@@ -17,16 +17,16 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import (
     CONFIRMED_MAX,
     DOWNGRADED_MIN,
-    PROMISES_RECALLED_AT_ONCE,
-    RECALL_PATIENCE_MS,
+    LEASES_RECALLED_AT_ONCE,
+    RECALL_TIMEOUT_MS,
 )
 from ...fs.messages.base import Message
-from ...fs.messages.promises import Downgrade, Nodes, Recall
+from ...fs.messages.leases import Downgrade, Nodes, Recall
 from ...fs.rpc.peer import Peer
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .connections import SessionConnections
-from .promises import PendingRecall, Promises
+from .leases import Leases, PendingRecall
 from .read_write_sets import reply_set
 from .session_manager import SessionManager
 
@@ -39,7 +39,7 @@ class RecallStatistics:
     """What GetMetrics tells of recalls: those of this process, in all terms that it led."""
 
     def __init__(self) -> None:
-        self.promises = Promises()
+        self.leases = Leases()
         """Those of the last term that this member led."""
         self.sent = 0
         self.answered = 0
@@ -48,8 +48,8 @@ class RecallStatistics:
 
     def values(self, *, leads: bool) -> dict[str, float]:
         return {
-            "promises_held": self.promises.count if leads else 0,
-            "recalls_waiting": self.promises.pending_count if leads else 0,
+            "promises_held": self.leases.count if leads else 0,
+            "recalls_waiting": self.leases.pending_count if leads else 0,
             "recalls_sent_total": self.sent,
             "recalls_answered_total": self.answered,
             "recall_longest_ms": self.longest_ns // _MS,
@@ -73,8 +73,8 @@ class Recalls:
         self._connections = connections
         self._clock = clock
         self._statistics = statistics
-        self._promises = statistics.promises = sessions.promises
-        self._promised_to: set[int] = set()
+        self._leases = statistics.leases = sessions.leases
+        self._leased_to: set[int] = set()
         """The sessions that want promises, since they were last opened or resumed."""
 
     # --- sessions ----------------------------------------------------------------------------
@@ -82,41 +82,39 @@ class Recalls:
     def begin(self, session: int) -> None:
         """A session that wants promises continues on a new connection. It holds none there: it does
         not rely on what it was told on the old one."""
-        self._promises.end(session)
-        self._promised_to.add(session)
+        self._leases.end(session)
+        self._leased_to.add(session)
 
     def end(self, session: int) -> None:
         """The session is over: it holds nothing, and changes that wait for it continue."""
-        self._promised_to.discard(session)
-        self._promises.end(session)
+        self._leased_to.discard(session)
+        self._leases.end(session)
 
     def session_on(self, peer: Peer) -> int:
         """The session on this connection, if it wants promises; else 0."""
         session = self._connections.session_on(peer)
-        return session if session in self._promised_to else 0
+        return session if session in self._leased_to else 0
 
-    def wants_promises(self, session: int) -> bool:
+    def wants_leases(self, session: int) -> bool:
         """Whether the session wants promises, connected or not."""
-        return session in self._promised_to
+        return session in self._leased_to
 
     # --- promising ---------------------------------------------------------------------------
 
-    def promised(self, peer: Peer, reply: Message) -> Message:
+    def leased(self, peer: Peer, reply: Message) -> Message:
         """``reply``, marked as promised if that is possible. Send it at once: a later Recall must
         come behind it."""
         session = self._connections.session_on(peer)
-        if session not in self._promised_to:
+        if session not in self._leased_to:
             return reply
         inodes = reply_set(reply)
         if not inodes:
             return reply
         grace_period = self._sessions.grace_period
-        if grace_period.others_may_have_promises(session) and grace_period.may_know(
-            session, inodes
-        ):
+        if grace_period.others_may_have_leases(session) and grace_period.may_know(session, inodes):
             return reply  # a session that is missing may hold it exclusively
-        if self.make_room(len(inodes)) and self._promises.promise(session, inodes):
-            return msgspec.structs.replace(reply, promised=True)
+        if self.make_space(len(inodes)) and self._leases.lease(session, inodes):
+            return msgspec.structs.replace(reply, leased=True)
         return reply
 
     def confirmed(self, session: int, inodes: list[int]) -> Nodes:
@@ -124,16 +122,16 @@ class Recalls:
         found = []
         for inode in inodes[:CONFIRMED_MAX]:
             record = self._state.tables.inodes.get(inode)
-            if record is not None and self._promises.may_promise(session, inode):
+            if record is not None and self._leases.may_lease(session, inode):
                 found.append(record.attributes())
         return Nodes(found)
 
-    def make_room(self, more: int) -> bool:
+    def make_space(self, more: int) -> bool:
         """Recall the oldest promises if so many more do not fit; whether they fit then. A promise
         is not counted any more as soon as it is recalled, so there is nothing to wait for."""
-        if self._promises.lacks_room(more):
-            self.send(self._promises.recall_oldest(PROMISES_RECALLED_AT_ONCE))
-        return not self._promises.lacks_room(more)
+        if self._leases.lacks_space(more):
+            self.send(self._leases.recall_oldest(LEASES_RECALLED_AT_ONCE))
+        return not self._leases.lacks_space(more)
 
     # --- recalling ---------------------------------------------------------------------------
 
@@ -163,19 +161,19 @@ class Recalls:
         """Have sessions with many exclusive promises give up those that they do not use. Nobody may
         get a new one meanwhile, except on what it creates."""
         async with trio.open_nursery() as nursery:
-            for session, inodes in self._promises.exclusive_by_session().items():
+            for session, inodes in self._leases.exclusive_by_session().items():
                 peer = self._connections.peer_of(session)
                 if peer is not None and len(inodes) >= DOWNGRADED_MIN:
                     nursery.start_soon(self._downgrade, session, peer, inodes)
 
     async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
         try:
-            reply = await peer.call(Downgrade(), timeout_ms=RECALL_PATIENCE_MS)
+            reply = await peer.call(Downgrade(), timeout_ms=RECALL_TIMEOUT_MS)
         except TideError:  # such as a client that does not know the request: they are recalled
             return
         if self._connections.peer_of(session) is peer:
             kept = set(reply.kept)
-            self._promises.downgrade(session, (one for one in inodes if one not in kept))
+            self._leases.downgrade(session, (one for one in inodes if one not in kept))
 
     def _send(self, recall: PendingRecall, now_ns: int) -> None:
         recall.then(lambda _: self._note_duration(now_ns))
@@ -189,10 +187,14 @@ class Recalls:
                 self._failed(recall, peer, now_ns, outcome)
             else:
                 self._statistics.answered += 1
-                self._promises.complete(recall)
+                self._leases.complete(recall)
 
         self._statistics.sent += 1
-        peer.post(Recall(list(recall.inodes)), timeout_ms=self._sessions.leases.lease_ms, done=done)
+        peer.post(
+            Recall(list(recall.inodes)),
+            timeout_ms=self._sessions.session_leases.lease_ms,
+            done=done,
+        )
 
     def _failed(self, recall: PendingRecall, peer: Peer, sent_ns: int, error: TideError) -> None:
         """The session resumes on a new connection, and holds nothing there; or its time is up."""
@@ -202,7 +204,7 @@ class Recalls:
             self._ask(recall, peer, self._clock.now_ns())
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
-        if waited_ms < self._sessions.leases.lease_ms:
+        if waited_ms < self._sessions.session_leases.lease_ms:
             peer.close(f"it failed to give up promises: {error}")
             return
         log.warning(
@@ -212,7 +214,7 @@ class Recalls:
             waited_ms,
         )
         self._statistics.sessions_ended += 1
-        self._sessions.leases.revoke(recall.session)
+        self._sessions.session_leases.revoke(recall.session)
         peer.close("its session is revoked: it did not answer a Recall within its lease")
 
     def _note_duration(self, since_ns: int) -> None:

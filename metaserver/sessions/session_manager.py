@@ -19,7 +19,7 @@ from .grace_period import GracePeriod
 from .leases import Leases
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
-from .promises import Promises
+from .session_leases import SessionLeases
 
 RETRY_MS = 1_000
 SUSPECTS_PER_ENTRY = 1_000
@@ -37,13 +37,13 @@ class SessionManager:
         self._driver = driver
         self._clock = clock
         self._began_ns = clock.now_ns()
-        self.promises = Promises()
+        self.leases = Leases()
         self.grace_period = GracePeriod(
-            state.sessions(), state.sessions_with_logs(), self.promises, state.totals.next_inode
+            state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )
         self.open_files = OpenFiles(self.grace_period)
-        self.leases = self._new_leases(lease_ms)
-        self.orphans = OrphanReaper(state, driver, self.open_files, self.promises, clock.now_ns)
+        self.session_leases = self._new_session_leases(lease_ms)
+        self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
         self._leases_changed = trio.Event()
 
     async def begin(self) -> None:
@@ -62,7 +62,7 @@ class SessionManager:
 
     def renew(self, session: int) -> None:
         """The session was heard of: renew its lease."""
-        self.leases.renew(session, self._clock.now_ns())
+        self.session_leases.renew(session, self._clock.now_ns())
 
     def started(self, session: int) -> None:
         """The session is in the state: it has a lease from now on."""
@@ -84,7 +84,7 @@ class SessionManager:
 
     def end(self, session: int) -> None:
         """The session is not in the state any more. Its promises end with its recalls."""
-        self.leases.end(session)
+        self.session_leases.end(session)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.end(session))
         self.orphans.sweep()
@@ -93,14 +93,14 @@ class SessionManager:
 
     def expire_now(self, session: int) -> None:
         """End a session that its client has given up, as if its lease were over."""
-        self.leases.expire_now(session)
+        self.session_leases.expire_now(session)
         self._leases_changed.set()
 
     async def _keep_expiring(self) -> None:
         while True:
-            for session in self.leases.expire(self._clock.now_ns()):
+            for session in self.session_leases.expire(self._clock.now_ns()):
                 log.info("session %d was silent for longer than its lease", session)
-            for session in self.leases.expired():
+            for session in self.session_leases.expired():
                 try:
                     await self._suspect_its_chunks(session)
                     await self._driver.perform(EndSession(session, expired=True))
@@ -108,7 +108,7 @@ class SessionManager:
                     if error.code is Code.NOT_LEADER:
                         raise
                     log.warning("session %d cannot be ended yet: %s", session, error)
-            await self._sleep_until(self.leases.next_deadline_ns())
+            await self._sleep_until(self.session_leases.next_deadline_ns())
 
     async def _suspect_its_chunks(self, session: int) -> None:
         """Mark what a lost session may have written as suspect, before its promises end and others
@@ -119,7 +119,7 @@ class SessionManager:
         there, also when this leader never knew of the promises.
         """
         handles: list[int] = []
-        inodes = {*self.promises.exclusive_to(session), *self._state.overwritten_in(session)}
+        inodes = {*self.leases.exclusive_to(session), *self._state.overwritten_in(session)}
         for number, inode in enumerate(sorted(inodes)):
             if number % INODES_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()  # followers must hear of this leader meanwhile
@@ -134,7 +134,7 @@ class SessionManager:
         """Wait for the next deadline; only for a moment when the end of a session is to be tried
         again."""
         left_s = math.inf
-        if self.leases.expired():
+        if self.session_leases.expired():
             left_s = RETRY_MS / 1000
         elif deadline_ns is not None:
             left_s = max(0, deadline_ns - self._clock.now_ns()) / 10**9 + 0.001
@@ -144,36 +144,38 @@ class SessionManager:
 
     # --- the length of a lease ---------------------------------------------------------------
 
-    def _new_leases(self, lease_ms: int) -> Leases:
+    def _new_session_leases(self, lease_ms: int) -> SessionLeases:
         """Every session has a whole lease from the beginning of this term."""
         earlier_ms = self._state.totals.lease_ms
-        leases = Leases(lease_ms, earlier_ms=earlier_ms, now_ns=self._began_ns)
+        session_leases = SessionLeases(lease_ms, earlier_ms=earlier_ms, now_ns=self._began_ns)
         for record in self._state.sessions():
-            leases.renew(record.session, self._began_ns)
-        return leases
+            session_leases.renew(record.session, self._began_ns)
+        return session_leases
 
     async def _log_longer_lease(self) -> None:
         """Log a lease that is longer than that of earlier leaders, before any session gets it.
         Without room for the entry the shorter one is used in this term."""
         earlier_ms = self._state.totals.lease_ms
-        if not 0 < earlier_ms < self.leases.lease_ms:
+        if not 0 < earlier_ms < self.session_leases.lease_ms:
             return
         try:
-            await perform_with_retry(self._driver, SetSessionLease(self.leases.lease_ms))
+            await perform_with_retry(self._driver, SetSessionLease(self.session_leases.lease_ms))
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise
             log.warning("sessions have a lease of %d ms in this term: %s", earlier_ms, error)
-            self.leases = self._new_leases(earlier_ms)
+            self.session_leases = self._new_session_leases(earlier_ms)
 
     async def _forget_longer_lease(self) -> None:
         """When the last lease is over that an earlier leader may have given, log the shorter
         one."""
-        if self._state.totals.lease_ms <= self.leases.lease_ms:
+        if self._state.totals.lease_ms <= self.session_leases.lease_ms:
             return
-        await trio.sleep(max(0, self.leases.earlier_until_ns - self._clock.now_ns()) / 10**9)
+        await trio.sleep(
+            max(0, self.session_leases.earlier_until_ns - self._clock.now_ns()) / 10**9
+        )
         try:
-            await perform_with_retry(self._driver, SetSessionLease(self.leases.lease_ms))
+            await perform_with_retry(self._driver, SetSessionLease(self.session_leases.lease_ms))
         except TideError as error:
             if error.code is Code.NOT_LEADER:
                 raise

@@ -71,7 +71,7 @@ class StartSession(Request[SessionOpened]):
     nonce: bytes
     host: str
     pid: int
-    promises: bool = False
+    leases: bool = False
 
 
 @method(0x0303)

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 from ...fs.acl import NAMES as ACLS
 from ...fs.messages import (
     authority,
+    leases,
     locks,
     meta,
     modlog,
     own_snapshots,
-    promises,
     raft,
     trash,
     tree_size,
@@ -170,10 +170,10 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     locks.Withdraw: _of_inode(Need.KNOW),
     locks.TestLock: _of_inode(Need.KNOW),
     locks.GetSessionLocks: _nothing,
-    promises.Claim: _of_inode(Need.KNOW),  # who may rename a file must be able to claim it
-    promises.ClaimFree: _of_inodes(Need.KNOW),
-    promises.Confirm: _of_inodes(Need.KNOW),
-    promises.GetContents: _of_inodes(Need.READ),
+    leases.Claim: _of_inode(Need.KNOW),  # who may rename a file must be able to claim it
+    leases.ClaimFree: _of_inodes(Need.KNOW),
+    leases.Confirm: _of_inodes(Need.KNOW),
+    leases.GetContents: _of_inodes(Need.READ),
     tree_size.GetTreeSize: _of_inode(Need.READ),
     own_snapshots.CreateOwnSnapshot: _of_inode(Need.OWN),
     own_snapshots.RemoveOwnSnapshot: _of_inode(Need.OWN),

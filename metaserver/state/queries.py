@@ -285,7 +285,7 @@ class Queries:
         found = map(self.tables.volumes.without_trash, self.tables.volumes.all())
         return [described(one, self.mounted_in(one.root)) for one in found]
 
-    def check_room(self, inode: int) -> None:
+    def check_space(self, inode: int) -> None:
         """OVER_QUOTA when a quota of a file is certainly used up."""
         found = self.tables.inodes.require(inode)
         with suppress(ReservedError):  # the Commit decides

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.promises import Scope
+from ...fs.messages.leases import Scope
 from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, charged_owners
 from ...fs.process.quantities import format_size
 from .keys import NUMBER_MAX

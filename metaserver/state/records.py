@@ -60,14 +60,14 @@ class VolumeRecord(msgspec.Struct):
 
 
 class SessionRecord(NamedTuple):
-    """One living session. ``promises``: it may hold promises, which a new leader does not know."""
+    """One living session. ``leases``: it may hold promises, which a new leader does not know."""
 
     session: int
     nonce: bytes
     host: str
     pid: int
     started_ns: int
-    promises: bool = False
+    leases: bool = False
 
 
 class ServerRecord(NamedTuple):

@@ -24,7 +24,7 @@ LOGS_KEPT_WITH_SESSION = 1
 """The modification logs of a session are kept as long as it lives, and for a day after that."""
 NO_FUTURE_ATIMES = 1
 """An atime in the future, from a client with a wrong clock, is replaced by the next one."""
-PATIENCE_IN_HEARTBEATS = 1
+TIMEOUT_IN_HEARTBEATS = 1
 """Members report in heartbeats for how long they protect a leader's lease."""
 BOUNDED_DELETION = 1
 """One entry deletes a bounded number of chunks. If there are more, they are detached, and later

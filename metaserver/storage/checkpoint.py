@@ -1,8 +1,8 @@
 """Checkpoints: copies of the state on stable storage. Recovery replays the log from there.
 
-Each is a folder with the copy and a manifest, which has its index, term and checksum. The last two
-are kept, and the log from the older one on, so a damaged newer one costs only time. If there is no
-room for a third one, the older is removed before the next is made.
+Each is a directory with the copy and a manifest, which has its index, term and checksum. The last
+two are kept, and the log from the older one on, so a damaged newer one costs only time. If there is
+no room for a third one, the older is removed before the next is made.
 
 Increments beside the copy have what has changed since (``increment.py``). They save replaying the
 log, and nothing depends on them.
@@ -29,10 +29,10 @@ from .increment import FORMAT as INCREMENT_FORMAT
 from .increment import Header, Increment, open_increment, write_increment
 from .store import Store, Stores
 
-FOLDER = "checkpoints"
+DIRECTORY = "checkpoints"
 KEPT = 2
-_NEW = f"{FOLDER}/new"
-_OLD = f"{FOLDER}/old"
+_NEW = f"{DIRECTORY}/new"
+_OLD = f"{DIRECTORY}/old"
 STATE = "state"
 _MANIFEST = "manifest"
 _INCREMENT = "changes-"
@@ -60,26 +60,26 @@ class Manifest(Message):
 class Checkpoint(NamedTuple):
     """A checkpoint with a good manifest. ``verify`` tells whether its state is good, too."""
 
-    folder: str
+    directory: str
     manifest: Manifest
 
     @property
     def state_path(self) -> str:
         """For ``Stores.open_copy``."""
-        return f"{self.folder}/{STATE}"
+        return f"{self.directory}/{STATE}"
 
 
 class _Noted(NamedTuple):
     """The checkpoint that a store was last copied to, and what has changed in it since."""
 
-    folder: str
+    directory: str
     until: int
     """Up to this entry the checkpoint has everything, with its increments."""
     changed: ChangedKeys
 
 
 class Checkpoints:
-    """The checkpoints in one data folder."""
+    """The checkpoints in one data directory."""
 
     def __init__(self, disk: Disk, cluster: str) -> None:
         self._disk = disk
@@ -89,21 +89,21 @@ class Checkpoints:
     async def found(self) -> list[Checkpoint]:
         """Those with a good manifest, the newest first. The others are named in the program's
         log."""
-        if not self._disk.exists(FOLDER):
+        if not self._disk.exists(DIRECTORY):
             return []
         checkpoints: list[Checkpoint] = []
-        for name in reversed(self._disk.names(FOLDER)):
-            folder = f"{FOLDER}/{name}"
-            if folder in (_NEW, _OLD):
+        for name in reversed(self._disk.names(DIRECTORY)):
+            directory = f"{DIRECTORY}/{name}"
+            if directory in (_NEW, _OLD):
                 continue
             try:
-                checkpoints.append(Checkpoint(folder, await self._read_manifest(folder)))
+                checkpoints.append(Checkpoint(directory, await self._read_manifest(directory)))
             except TideError as error:
-                log.warning("the checkpoint in %s is ignored: %s", folder, error)
+                log.warning("the checkpoint in %s is ignored: %s", directory, error)
         return checkpoints
 
-    async def _read_manifest(self, folder: str) -> Manifest:
-        path = f"{folder}/{_MANIFEST}"
+    async def _read_manifest(self, directory: str) -> Manifest:
+        path = f"{directory}/{_MANIFEST}"
         file = self._disk.open(path)
         try:
             data = await file.read(0, file.size())
@@ -144,10 +144,10 @@ class Checkpoints:
         from the next record on. TideError: no checkpoint was made, and nothing has changed.
         """
         self._noted = None
-        self._disk.make_folder(FOLDER)
+        self._disk.make_directory(DIRECTORY)
         if self._disk.exists(_NEW):
             self._disk.remove(_NEW)
-        self._disk.make_folder(_NEW)
+        self._disk.make_directory(_NEW)
         try:
             # No await before this one: the copy begins at once, so it is of ``index``.
             store.changed.take()
@@ -155,17 +155,17 @@ class Checkpoints:
             length, digest = await self._sync_copy(_NEW)
             manifest = Manifest(_FORMAT, self._cluster, index, term, length, digest)
             await self._write_manifest(_NEW, manifest)
-            folder = await self._put_in_place(_NEW, index)
+            directory = await self._put_in_place(_NEW, index)
         except TideError:
             await self._disk.remove_large(_NEW)
             raise
-        self._noted = _Noted(folder, index, store.changed)
+        self._noted = _Noted(directory, index, store.changed)
         found = await self.found()
         return await self._keep(found[:KEPT])
 
-    async def _sync_copy(self, folder: str) -> tuple[int, int]:
-        """Sync the copy of a state in a folder; returns its length and checksum."""
-        file = self._disk.open(f"{folder}/{STATE}")
+    async def _sync_copy(self, directory: str) -> tuple[int, int]:
+        """Sync the copy of a state in a directory; returns its length and checksum."""
+        file = self._disk.open(f"{directory}/{STATE}")
         try:
             await file.sync()
             return await _digest(file)
@@ -181,10 +181,10 @@ class Checkpoints:
         if noted is None or store.changed is not noted.changed:
             return False
         keys = store.changed.take()
-        if keys is None or not self._disk.exists(noted.folder):
+        if keys is None or not self._disk.exists(noted.directory):
             return False
         header = Header(INCREMENT_FORMAT, self._cluster, noted.until, index, term)
-        path = f"{noted.folder}/{_INCREMENT}{index:020d}"
+        path = f"{noted.directory}/{_INCREMENT}{index:020d}"
         with store.pairs(keys) as pairs:  # no await before this: they are of ``index``
             await store.check()
             await write_increment(self._disk, path, header, pairs)
@@ -198,17 +198,17 @@ class Checkpoints:
         store = await stores.open_copy(checkpoint.state_path, increments)
         store.changed.take()
         index = increments[-1].header.index if increments else checkpoint.manifest.index
-        self._noted = _Noted(checkpoint.folder, index, store.changed)
+        self._noted = _Noted(checkpoint.directory, index, store.changed)
         return store
 
     async def _increments(self, checkpoint: Checkpoint, last_index: int) -> list[Increment]:
         """Those that are good, and continue one another."""
         found: list[Increment] = []
         index = checkpoint.manifest.index
-        for name in self._disk.names(checkpoint.folder):
+        for name in self._disk.names(checkpoint.directory):
             if not name.startswith(_INCREMENT) or not name.removeprefix(_INCREMENT).isdecimal():
                 continue
-            path = f"{checkpoint.folder}/{name}"
+            path = f"{checkpoint.directory}/{name}"
             try:
                 increment = await open_increment(self._disk, path)
                 await increment.read(lambda _: None)
@@ -237,31 +237,31 @@ class Checkpoints:
         try:
             await self.verify(checkpoint, on_device=True)
         except TideError as error:
-            log.warning("the checkpoint in %s cannot be used: %s", checkpoint.folder, error)
+            log.warning("the checkpoint in %s cannot be used: %s", checkpoint.directory, error)
             return False
         return True
 
-    def room(self) -> DiskSpace:
+    def space(self) -> DiskSpace:
         """The free space on the disk."""
         return self._disk.space()
 
     async def adopt(
-        self, folder: str, *, index: int, term: int, length: int, checksum: int
+        self, directory: str, *, index: int, term: int, length: int, checksum: int
     ) -> Checkpoint:
-        """Make a checkpoint of a folder with a `state` that came from the leader, and was verified
-        and synced. A crash before the end leaves the folder where it was.
+        """Make a checkpoint of a directory with a `state` that came from the leader, and was
+        verified and synced. A crash before the end leaves the directory where it was.
 
         ``Driver.install`` installs it next; after a crash, recovery does.
         """
-        self._disk.make_folder(FOLDER)
+        self._disk.make_directory(DIRECTORY)
         manifest = Manifest(_FORMAT, self._cluster, index, term, length, checksum, received=True)
-        await self._write_manifest(folder, manifest)
-        return Checkpoint(await self._put_in_place(folder, index), manifest)
+        await self._write_manifest(directory, manifest)
+        return Checkpoint(await self._put_in_place(directory, index), manifest)
 
-    async def adopt_copy(self, folder: str, index: int, term: int) -> Checkpoint:
+    async def adopt_copy(self, directory: str, index: int, term: int) -> Checkpoint:
         """As ``adopt``, for a `state` that ``Store.copy_to`` has just written."""
-        length, digest = await self._sync_copy(folder)
-        return await self.adopt(folder, index=index, term=term, length=length, checksum=digest)
+        length, digest = await self._sync_copy(directory)
+        return await self.adopt(directory, index=index, term=term, length=length, checksum=digest)
 
     async def update_manifest(
         self, checkpoint: Checkpoint, index: int, term: int, *, received: bool
@@ -272,42 +272,42 @@ class Checkpoints:
             checkpoint.manifest, format=_FORMAT, index=index, term=term, received=received
         )
         if manifest != checkpoint.manifest:
-            await self._write_manifest(checkpoint.folder, manifest)
-        return Checkpoint(checkpoint.folder, manifest)
+            await self._write_manifest(checkpoint.directory, manifest)
+        return Checkpoint(checkpoint.directory, manifest)
 
     async def _put_in_place(self, made: str, index: int) -> str:
         """Give a complete checkpoint its final name."""
-        await self._disk.sync_folder(FOLDER)
-        await self._disk.sync_folder("")  # it has the name of FOLDER itself
-        folder = f"{FOLDER}/{index:020d}"
-        if self._disk.exists(folder):
-            self._disk.remove(folder)
-        self._disk.rename(made, folder)
-        await self._disk.sync_folder(FOLDER)
-        return folder
+        await self._disk.sync_directory(DIRECTORY)
+        await self._disk.sync_directory("")  # it has the name of FOLDER itself
+        directory = f"{DIRECTORY}/{index:020d}"
+        if self._disk.exists(directory):
+            self._disk.remove(directory)
+        self._disk.rename(made, directory)
+        await self._disk.sync_directory(DIRECTORY)
+        return directory
 
-    async def _write_manifest(self, folder: str, manifest: Manifest) -> None:
+    async def _write_manifest(self, directory: str, manifest: Manifest) -> None:
         packed = pack(manifest)
         digest = checksum(packed).to_bytes(_CHECKSUM_BYTES, "little")
-        await replace_file(self._disk, f"{folder}/{_MANIFEST}", [digest, packed])
+        await replace_file(self._disk, f"{directory}/{_MANIFEST}", [digest, packed])
 
     async def _keep(self, kept: Sequence[Checkpoint]) -> int:
         """Remove all others. The answer is the index of the oldest kept."""
-        if not self._disk.exists(FOLDER):  # before the first one
+        if not self._disk.exists(DIRECTORY):  # before the first one
             return 0
-        folders = {checkpoint.folder for checkpoint in kept}
-        for name in self._disk.names(FOLDER):
-            if f"{FOLDER}/{name}" not in folders:
-                await self._remove_old(f"{FOLDER}/{name}")
-        await self._disk.sync_folder(FOLDER)
+        directories = {checkpoint.directory for checkpoint in kept}
+        for name in self._disk.names(DIRECTORY):
+            if f"{DIRECTORY}/{name}" not in directories:
+                await self._remove_old(f"{DIRECTORY}/{name}")
+        await self._disk.sync_directory(DIRECTORY)
         return min((checkpoint.manifest.index for checkpoint in kept), default=0)
 
-    async def _remove_old(self, folder: str) -> None:
+    async def _remove_old(self, directory: str) -> None:
         """Rename it first, so that a half removed one is never taken for a checkpoint."""
-        if folder != _OLD:
+        if directory != _OLD:
             if self._disk.exists(_OLD):
                 await self._disk.remove_large(_OLD)
-            self._disk.rename(folder, _OLD)
+            self._disk.rename(directory, _OLD)
         await self._disk.remove_large(_OLD)
 
 

@@ -12,12 +12,12 @@ _MAX_BYTES = 4096
 log = logging.getLogger(__name__)
 
 
-async def mark_fenced(disk: Disk, folder: str, cause: str) -> TideError:
+async def mark_fenced(disk: Disk, directory: str, cause: str) -> TideError:
     """Write the mark; returns the error with which the server ends."""
     try:
         await replace_file(disk, PATH, [f"{cause}\n".encode()])
     except TideError as error:
-        log.warning("%s/%s cannot be written: %s", folder, PATH, error)
+        log.warning("%s/%s cannot be written: %s", directory, PATH, error)
     return _refusal(cause)
 
 

@@ -18,7 +18,7 @@ from ..state.machine import State
 from ..state.new_history import Founding, begin_new_history
 from . import checkpoint, hard_state
 from .checkpoint import Checkpoints
-from .data_folder import write_identity
+from .data_directory import write_identity
 from .hard_state import HardStateFile
 from .increment import in_blocks
 from .log_entries import entry_of
@@ -34,8 +34,8 @@ _COMMIT_PAIRS = 20_000
 async def clear_scratch(disk: Disk) -> None:
     """Make an empty scratch directory. It stays in place meanwhile, because it marks an interrupted
     restoration."""
-    disk.make_folder(SCRATCH)
-    await disk.sync_folder("")
+    disk.make_directory(SCRATCH)
+    await disk.sync_directory("")
     for name in disk.names(SCRATCH):
         await disk.remove_large(f"{SCRATCH}/{name}")
 
@@ -88,8 +88,8 @@ async def found_group(
     begin_new_history(state, founding, commit)
     scratch.commit()
     totals, made = state.totals, f"{SCRATCH}/{_MADE}"
-    disk.make_folder(made)
-    await disk.sync_folder(SCRATCH)
+    disk.make_directory(made)
+    await disk.sync_directory(SCRATCH)
     await scratch.copy_to(f"{_MADE}/{checkpoint.STATE}")
     await Checkpoints(disk, totals.cluster).adopt_copy(
         made, totals.applied_index, totals.applied_term
@@ -97,24 +97,24 @@ async def found_group(
     return totals.applied_term
 
 
-def check_vacant(disk: Disk, folder: str) -> None:
+def check_vacant(disk: Disk, directory: str) -> None:
     """FOREIGN_FOLDER unless the directory is empty, or has only an interrupted restoration."""
     if disk.exists(IDENTITY):
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"{folder} has the data of a metaserver, which may be newer than the backup: use"
+            f"{directory} has the data of a metaserver, which may be newer than the backup: use"
             " `tidefs cluster recover`, or move that directory away first",
         )
-    own = (SCRATCH, checkpoint.FOLDER, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
+    own = (SCRATCH, checkpoint.DIRECTORY, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
     if strange := strange_names(disk, own):
-        raise not_vacant(folder, strange)
+        raise not_vacant(directory, strange)
 
 
 async def clear_restoration(disk: Disk) -> None:
     """Remove what an interrupted restoration has left in a directory that ``check_vacant``
     accepts."""
     await clear_scratch(disk)
-    for name in (checkpoint.FOLDER, *hard_state.NAMES):
+    for name in (checkpoint.DIRECTORY, *hard_state.NAMES):
         if disk.exists(name):
             await disk.remove_large(name)
 

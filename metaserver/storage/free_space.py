@@ -57,46 +57,46 @@ begins meanwhile, and mostly fit into what the log has allocated."""
 class SpaceGuard:
     """Checks the free space regularly, and refuses changes in time."""
 
-    def __init__(self, disk: Disk, clock: Clock, folder: str) -> None:
-        """``folder``: the name of the data folder in messages to people."""
+    def __init__(self, disk: Disk, clock: Clock, directory: str) -> None:
+        """``directory``: the name of the data directory in messages to people."""
         self._disk = disk
         self._clock = clock
-        self._folder = folder
+        self._directory = directory
         self._looked_ns = -LOOK_EVERY_NS
-        self._room = DiskSpace(0, 0)
+        self._space = DiskSpace(0, 0)
 
-    def room(self) -> DiskSpace:
+    def space(self) -> DiskSpace:
         """The free space, at most ``LOOK_EVERY_NS`` old."""
         now_ns = self._clock.monotonic_ns()
         if now_ns - self._looked_ns >= LOOK_EVERY_NS:
             self._looked_ns = now_ns
-            self._room = self._disk.space()
-        return self._room
+            self._space = self._disk.space()
+        return self._space
 
     def check(self, request: Message) -> None:
-        """NO_SPACE, naming the folder and how much is missing, when ``request`` must wait."""
-        room = self.room()
-        if room.spare_bytes >= 0 or isinstance(request, _ENDS_SESSION):
+        """NO_SPACE, naming the directory and how much is missing, when ``request`` must wait."""
+        space = self.space()
+        if space.spare_bytes >= 0 or isinstance(request, _ENDS_SESSION):
             return
-        needed_bytes = room.reserve_bytes // 2 if frees_space(request) else room.reserve_bytes
-        if room.free_bytes < needed_bytes:
-            raise TideError(Code.NO_SPACE, self.sentence(needed_bytes - room.free_bytes))
+        needed_bytes = space.reserve_bytes // 2 if frees_space(request) else space.reserve_bytes
+        if space.free_bytes < needed_bytes:
+            raise TideError(Code.NO_SPACE, self.sentence(needed_bytes - space.free_bytes))
 
     @property
     def nearly_full(self) -> str:
         """A warning for a person, before anything is refused."""
-        room = self.room()
+        space = self.space()
         return (
-            f"the disk with the metadata ({self._folder}) is nearly full:"
-            f" {room.free_bytes // MIB} MiB are free, below {room.reserve_bytes // MIB} MiB nothing"
-            " can be changed any more"
+            f"the disk with the metadata ({self._directory}) is nearly full:"
+            f" {space.free_bytes // MIB} MiB are free, below {space.reserve_bytes // MIB} MiB"
+            " nothing can be changed any more"
         )
 
     def sentence(self, missing_bytes: int) -> str:
         """For a person: what is full and how much would help."""
         missing_mib = -(-missing_bytes // MIB)
         return (
-            f"the disk with the metadata ({self._folder}) is full: "
+            f"the disk with the metadata ({self._directory}) is full: "
             f"free {missing_mib} MiB on it, or move the folder to a larger one"
         )
 

@@ -94,7 +94,7 @@ async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable
         disk.remove(temporary)
         raise
     disk.rename(temporary, path)
-    await disk.sync_folder(path.rpartition("/")[0])
+    await disk.sync_directory(path.rpartition("/")[0])
 
 
 def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:

@@ -40,13 +40,13 @@ PAIRS_AT_ONCE = 128
 
 
 class LmdbKeyValue:
-    """A KeyValue in its own folder. Nothing is ever synced: see ``store.py``."""
+    """A KeyValue in its own directory. Nothing is ever synced: see ``store.py``."""
 
-    def __init__(self, folder: str) -> None:
-        """CORRUPT, naming the folder, when LMDB does not recognise the files. NOT_SUPPORTED: this
-        machine, or this build of LMDB, cannot open any database."""
-        self._env = _open(folder)
-        self._folder = folder
+    def __init__(self, directory: str) -> None:
+        """CORRUPT, naming the directory, when LMDB does not recognise the files. NOT_SUPPORTED:
+        this machine, or this build of LMDB, cannot open any database."""
+        self._env = _open(directory)
+        self._directory = directory
         self._copy: LmdbCopy | None = None
         self._changes: dict[bytes, bytes | None] = {}
         self.changed = ChangedKeys()
@@ -90,7 +90,7 @@ class LmdbKeyValue:
             self._transaction.commit()
         except lmdb.Error as error:
             self._begin_again(error)
-            raise _failure(self._folder, error) from None
+            raise _failure(self._directory, error) from None
         self.changed.add(self._changes, min(KEYS_NOTED, self.used_bytes() // BYTES_FOR_A_KEY))
         self._changes.clear()
         self._begin()
@@ -119,7 +119,7 @@ class LmdbKeyValue:
 
     def check(self) -> None:
         """Sync all that was committed. CORRUPT: see ``_sync``."""
-        _sync(self._env, self._folder)
+        _sync(self._env, self._directory)
 
     def used_bytes(self) -> int:
         """The size of the committed data, without the free pages in its file."""
@@ -129,7 +129,7 @@ class LmdbKeyValue:
 
     def copy_of_now(self) -> "LmdbCopy":
         """A copy of what is committed now, whatever is committed later."""
-        self._copy = LmdbCopy(self._env, self._folder)
+        self._copy = LmdbCopy(self._env, self._directory)
         return self._copy
 
     def digest(self, key: bytes, pause: Callable[[], None]) -> tuple[bytes | None, int]:
@@ -171,7 +171,7 @@ class LmdbKeyValue:
                 else:
                     self._transaction.put(key, value)
         except lmdb.Error:
-            raise _failure(self._folder, cause) from None
+            raise _failure(self._directory, cause) from None
 
 
 class _Reading:
@@ -208,16 +208,16 @@ def _scan(transaction: Any, prefix: bytes, after: bytes) -> Iterator[tuple[bytes
 class LmdbCopy:
     """What was committed when this was made. It can be written once, also in another thread."""
 
-    def __init__(self, env: lmdb.Environment, folder: str) -> None:
+    def __init__(self, env: lmdb.Environment, directory: str) -> None:
         self._env = env
-        self._folder = folder
+        self._directory = directory
         self._transaction = env.begin()
         self.forbids_commits = not COPIES_TRANSACTIONS
 
     def check(self) -> None:
         """Sync all that was committed. CORRUPT: see ``_sync``."""
         try:
-            _sync(self._env, self._folder)
+            _sync(self._env, self._directory)
         except TideError:
             self._end()
             raise
@@ -230,7 +230,7 @@ class LmdbCopy:
             # transaction.
             self._env.copyfd(descriptor, compact=True, **which)
         except lmdb.Error as error:
-            raise _failure(self._folder, error) from None
+            raise _failure(self._directory, error) from None
         finally:
             self._end()
 
@@ -239,7 +239,7 @@ class LmdbCopy:
         self.forbids_commits = False
 
 
-def _sync(env: lmdb.Environment, folder: str) -> None:
+def _sync(env: lmdb.Environment, directory: str) -> None:
     """Afterwards the pages can be dropped from memory and read again. CORRUPT: some could not be
     written, since the last time.
 
@@ -251,8 +251,8 @@ def _sync(env: lmdb.Environment, folder: str) -> None:
     except lmdb.Error as error:
         raise TideError(
             Code.CORRUPT,
-            f"the disk has lost a part of the working copy in {folder} ({error}): start this server"
-            " again, it then goes on from its last checkpoint and the log",
+            f"the disk has lost a part of the working copy in {directory} ({error}): start this"
+            " server again, it then goes on from its last checkpoint and the log",
         ) from None
 
 
@@ -265,12 +265,12 @@ def _with_pauses(
         yield pair
 
 
-def _open(folder: str) -> lmdb.Environment:
+def _open(directory: str) -> lmdb.Environment:
     """Open the database with the largest map that the machine allows."""
     for map_bytes in MAP_BYTES:
         try:
             return lmdb.open(
-                folder,
+                directory,
                 map_size=map_bytes,
                 sync=False,
                 metasync=False,
@@ -282,11 +282,11 @@ def _open(folder: str) -> lmdb.Environment:
         except lmdb.MemoryError:
             continue
         except lmdb.Error as error:
-            raise TideError(Code.CORRUPT, f"the working copy in {folder}: {error}") from None
+            raise TideError(Code.CORRUPT, f"the working copy in {directory}: {error}") from None
     raise TideError(
         Code.NOT_SUPPORTED,
-        f"the metadata in {folder} needs {MAP_BYTES[-1] >> 30} GiB of address space or more, which"
-        " this process does not get: raise `ulimit -v` (in a service LimitAS=)",
+        f"the metadata in {directory} needs {MAP_BYTES[-1] >> 30} GiB of address space or more,"
+        " which this process does not get: raise `ulimit -v` (in a service LimitAS=)",
     )
 
 
@@ -305,7 +305,7 @@ def _format() -> dict[str, Any]:
     return {"lib_version": 0}
 
 
-def _failure(folder: str, error: lmdb.Error) -> TideError:
+def _failure(directory: str, error: lmdb.Error) -> TideError:
     full = isinstance(error, lmdb.MapFullError | lmdb.DiskError) and "space" in str(error).lower()
     code = Code.NO_SPACE if full else Code.DEVICE_ERROR
-    return TideError(code, f"the working copy in {folder}: {error}")
+    return TideError(code, f"the working copy in {directory}: {error}")

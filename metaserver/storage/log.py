@@ -28,8 +28,8 @@ from .log_format import (
 from .log_scan import Scan, check_tail, damage
 from .log_segment import Segment
 
-FOLDER = "log"
-_PREPARED = f"{FOLDER}/prepared"
+DIRECTORY = "log"
+_PREPARED = f"{DIRECTORY}/prepared"
 _SUFFIX = ".log"
 
 _log = logging.getLogger(__name__)
@@ -74,15 +74,15 @@ class Log:
         start depends on what has to be replayed, not on all that is kept.
         """
         log = cls(disk, cluster, segment_bytes)
-        disk.make_folder(FOLDER)
-        await disk.sync_folder("")  # without this the folder itself may be lost
+        disk.make_directory(DIRECTORY)
+        await disk.sync_directory("")  # without this the directory itself may be lost
         if disk.exists(_PREPARED):
             disk.remove(_PREPARED)
-        paths = [f"{FOLDER}/{name}" for name in disk.names(FOLDER) if name.endswith(_SUFFIX)]
+        paths = [f"{DIRECTORY}/{name}" for name in disk.names(DIRECTORY) if name.endswith(_SUFFIX)]
         headers = [await log._open_segment(path) for path in paths]
         if headers:
             await log._recover(headers, applied_index, settled_index)
-            await disk.sync_folder(FOLDER)
+            await disk.sync_directory(DIRECTORY)
         else:
             await log._add_segment(1)
         return log
@@ -277,14 +277,14 @@ class Log:
 
     async def _add_segment(self, first_index: int) -> Segment:
         """Add an empty segment at the end. Its name is durable, and so are all earlier records."""
-        path = f"{FOLDER}/{first_index:020d}{_SUFFIX}"
+        path = f"{DIRECTORY}/{first_index:020d}{_SUFFIX}"
         packed = pack_segment_header(self._cluster, first_index, self.last_term)
         file = await self._become(path, packed)
         if self._segments and self._segments[-1].path == path:
             self._segments.pop().retire()  # an empty one of an older format
         segment = Segment(path, file, unpack_segment_header(packed, path))
         self._segments.append(segment)
-        await self._disk.sync_folder(FOLDER)
+        await self._disk.sync_directory(DIRECTORY)
         return segment
 
     async def _become(self, path: str, content: bytes) -> File:
@@ -353,7 +353,7 @@ class Log:
         file = await self._become(old.path, await old.read_bytes(0, end))
         self._segments[-1] = old.moved_to(file)
         old.retire()
-        await self._disk.sync_folder(FOLDER)
+        await self._disk.sync_directory(DIRECTORY)
 
     def _forget_from(self, index: int) -> None:
         self._cuts += 1
@@ -394,7 +394,7 @@ class Log:
     async def _remove(self, segment: Segment) -> None:
         segment.retire()
         self._disk.remove(segment.path)
-        await self._disk.sync_folder(FOLDER)
+        await self._disk.sync_directory(DIRECTORY)
 
     def close(self) -> None:
         """Close the files. All records are durable already."""

@@ -34,7 +34,7 @@ class Recovered(NamedTuple):
 async def recover(
     disk: Disk, stores: Stores, cluster: str, *, segment_bytes: int = LOG_SEGMENT_BYTES
 ) -> Recovered:
-    """Open the log and the state of a data folder. Both are empty in an empty folder.
+    """Open the log and the state of a data directory. Both are empty in an empty directory.
 
     CORRUPT, naming file and place, when log and state do not match or the log is damaged.
     """
@@ -108,7 +108,7 @@ async def _finish_installing(
     index, term = checkpoint.manifest.index, checkpoint.manifest.term
     if oplog.first_index > index + 1 or oplog.terms.at(index) == term:
         return await checkpoints.update_manifest(checkpoint, index, term, received=False), store
-    log.info("installing the received checkpoint in %s", checkpoint.folder)
+    log.info("installing the received checkpoint in %s", checkpoint.directory)
     if store is None or State(store.kv).totals.applied_index < index:
         await checkpoints.verify(checkpoint)
         copy = await stores.open_copy(checkpoint.state_path)
@@ -161,7 +161,7 @@ async def _restore(
         try:
             await checkpoints.verify(checkpoint)
         except TideError as error:
-            log.warning("the checkpoint in %s is ignored: %s", checkpoint.folder, error)
+            log.warning("the checkpoint in %s is ignored: %s", checkpoint.directory, error)
             continue
         return await checkpoints.restore(stores, checkpoint, oplog.last_index)
     if oplog.first_index > 1:

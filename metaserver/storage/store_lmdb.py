@@ -1,4 +1,4 @@
-"""The working copy on LMDB, in the server's data folder. Only this module of storage/ uses real
+"""The working copy on LMDB, in the server's data directory. Only this module of storage/ uses real
 paths."""
 
 import logging
@@ -23,7 +23,7 @@ from .increment import Increment, Pair
 from .kv_lmdb import LmdbCopy, LmdbKeyValue
 from .store import StateDigest
 
-FOLDER = "working"
+DIRECTORY = "working"
 _NEW = "working.new"
 _DATABASE = "database"
 _MARKER = "opened"
@@ -53,9 +53,9 @@ class _Trust:
     checkpoint.
     """
 
-    def __init__(self, folder: str) -> None:
-        self._trusted = os.path.join(folder, FOLDER, _MARKER)
-        self._doubted = os.path.join(folder, FOLDER, _DOUBTED)
+    def __init__(self, directory: str) -> None:
+        self._trusted = os.path.join(directory, DIRECTORY, _MARKER)
+        self._doubted = os.path.join(directory, DIRECTORY, _DOUBTED)
         self._doubts = 0
 
     def doubt(self) -> None:
@@ -93,10 +93,10 @@ def _rename(path: str, new_path: str) -> None:
 class LmdbStore:
     """A Store in the page cache of this machine."""
 
-    def __init__(self, folder: str, kv: LmdbKeyValue, *, is_new: bool = True) -> None:
-        self._folder = folder
+    def __init__(self, directory: str, kv: LmdbKeyValue, *, is_new: bool = True) -> None:
+        self._directory = directory
         self._kv = kv
-        self._trust = _Trust(folder)
+        self._trust = _Trust(directory)
         self._starting = not is_new
         """True until the first commit: then the process has read the pages that it needs to
         work."""
@@ -124,7 +124,7 @@ class LmdbStore:
     async def copy_to(self, path: str) -> None:
         copy = self._kv.copy_of_now()
         with self._reading(), self._trust.in_doubt():
-            await trio.to_thread.run_sync(_copy_to, copy, os.path.join(self._folder, path))
+            await trio.to_thread.run_sync(_copy_to, copy, os.path.join(self._directory, path))
 
     @contextmanager
     def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[Pair]]:
@@ -172,16 +172,16 @@ class LmdbStore:
 
 
 class LmdbStores:
-    """Stores in ``folder``, the real path of ``disk``."""
+    """Stores in ``directory``, the real path of ``disk``."""
 
-    def __init__(self, disk: Disk, folder: str, cluster: str) -> None:
+    def __init__(self, disk: Disk, directory: str, cluster: str) -> None:
         self._disk = disk
-        self._folder = folder
+        self._directory = directory
         self._marker = pack(_Marker(_FORMAT, cluster, disk.boot_id()))
         self._made = 0
 
     async def open_trusted(self) -> LmdbStore | None:
-        marker = f"{FOLDER}/{_MARKER}"
+        marker = f"{DIRECTORY}/{_MARKER}"
         if not self._disk.exists(marker):
             return None
         file = self._disk.open(marker)
@@ -192,7 +192,7 @@ class LmdbStores:
         if found != self._marker:
             return None
         try:
-            return LmdbStore(self._folder, self._open(FOLDER), is_new=False)
+            return LmdbStore(self._directory, self._open(DIRECTORY), is_new=False)
         except TideError as error:
             if error.code is not Code.CORRUPT:
                 raise
@@ -201,8 +201,8 @@ class LmdbStores:
 
     async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> LmdbStore:
         new = await self._begin_new()
-        os_path = os.path.join(self._folder, path)
-        database = os.path.join(self._folder, new, _DATABASE, "data.mdb")
+        os_path = os.path.join(self._directory, path)
+        database = os.path.join(self._directory, new, _DATABASE, "data.mdb")
         try:
             await trio.to_thread.run_sync(shutil.copyfile, os_path, database)
         except OSError as error:
@@ -223,16 +223,16 @@ class LmdbStores:
         return self._finish_new(new, self._open(new))
 
     async def _begin_new(self) -> str:
-        """A folder for a new one. The old one is removed first, to free its space; its files stay
-        until they are closed."""
+        """A directory for a new one. The old one is removed first, to free its space; its files
+        stay until they are closed."""
         for name in self._disk.names(""):
-            if name == FOLDER or name.startswith(_NEW):
+            if name == DIRECTORY or name.startswith(_NEW):
                 await self._disk.remove_large(name)
         # A new name each time: lmdb 2 remembers the path under which an environment was opened, and
         # does not open it twice, even if the first one has moved (its ChangeLog, 2.0.0 and 3.0.0).
         self._made += 1
         new = f"{_NEW}-{self._made}"
-        self._disk.make_folder(f"{new}/{_DATABASE}")
+        self._disk.make_directory(f"{new}/{_DATABASE}")
         return new
 
     def _finish_new(self, new: str, kv: LmdbKeyValue) -> LmdbStore:
@@ -243,11 +243,11 @@ class LmdbStores:
             file.write(0, [self._marker])
         finally:
             file.close()
-        self._disk.rename(new, FOLDER)
-        return LmdbStore(self._folder, kv)
+        self._disk.rename(new, DIRECTORY)
+        return LmdbStore(self._directory, kv)
 
-    def _open(self, folder: str) -> LmdbKeyValue:
-        return LmdbKeyValue(os.path.join(self._folder, folder, _DATABASE))
+    def _open(self, directory: str) -> LmdbKeyValue:
+        return LmdbKeyValue(os.path.join(self._directory, directory, _DATABASE))
 
 
 def _give_way() -> None:

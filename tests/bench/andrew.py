@@ -48,19 +48,19 @@ def main() -> None:
     parser.add_argument("--modes", type=lambda text: text.split(","), default=list(MODES))
     options = parser.parse_args()
     found: dict[str, list[dict[str, Taken]]] = {}
-    with tempfile.TemporaryDirectory(prefix="tidefs-andrew.") as folder, stage(1, 1) as cluster:
-        source = Path(folder) / "source"
-        for room in ROOMS if options.source == OUR_TREE else ("",):
+    with tempfile.TemporaryDirectory(prefix="tidefs-andrew.") as directory, stage(1, 1) as cluster:
+        source = Path(directory) / "source"
+        for space in ROOMS if options.source == OUR_TREE else ("",):
             shutil.copytree(
-                options.source / room,
-                source / room,
+                options.source / space,
+                source / space,
                 ignore=shutil.ignore_patterns("__pycache__", ".*"),
             )
         for number in range(options.rounds):
-            local = Path(folder) / f"local-{number}"
+            local = Path(directory) / f"local-{number}"
             found.setdefault(LOCAL, []).append(_run(source, local, lambda: (0, Counter())))
             for mode in options.modes:
-                words = f"mode={mode},cache_dir={folder}/cache"
+                words = f"mode={mode},cache_dir={directory}/cache"
                 point = cluster.mount(f"{mode}-{number}", "-o", words)
                 taken = _run(source, point / f"{mode}-{number}", lambda: _costs(cluster, point))  # noqa: B023
                 found.setdefault(mode, []).append(taken)
@@ -101,8 +101,8 @@ def _run(
 
 
 def _make_directories(source: Path, target: Path) -> None:
-    for folder, _, _ in os.walk(source):
-        (target / Path(folder).relative_to(source)).mkdir()
+    for directory, _, _ in os.walk(source):
+        (target / Path(directory).relative_to(source)).mkdir()
 
 
 def _copy(source: Path, target: Path) -> None:
@@ -125,9 +125,9 @@ def _read(target: Path) -> None:
 
 
 def _files(top: Path) -> Iterator[Path]:
-    for folder, _, names in os.walk(top):
+    for directory, _, names in os.walk(top):
         for name in names:
-            yield Path(folder, name)
+            yield Path(directory, name)
 
 
 def _tables(found: dict[str, list[dict[str, Taken]]]) -> None:

@@ -28,10 +28,10 @@ MIB = 1 << 20
 ALONE_S = 10
 
 
-def synthesize(folder, count):
-    kv = LmdbKeyValue(str(folder / "state"))
+def synthesize(directory, count):
+    kv = LmdbKeyValue(str(directory / "state"))
     Synthetic(State(kv), kv.commit).add_files([b"file-%d.txt" % one for one in range(count)])
-    file = RealDisk(str(folder)).open("seed", create=True)
+    file = RealDisk(str(directory)).open("seed", create=True)
     writer = BackupWriter(file, BackupHeader(CLUSTER, 0, []))
     for block in in_blocks(kv.scan(b"")):
         writer.add(block)
@@ -55,11 +55,11 @@ def measure(*words, server=None):
     return time.monotonic() - began_s, cpu_s, peaks[0] / MIB, peaks[1] / MIB
 
 
-def work(folder, stop, times_s):
-    folder.mkdir()
+def work(directory, stop, times_s):
+    directory.mkdir()
     while not stop.is_set():
         began_s = time.monotonic()
-        with (folder / str(len(times_s))).open("wb", buffering=0) as file:
+        with (directory / str(len(times_s))).open("wb", buffering=0) as file:
             file.write(b"x" * 100)
             os.fsync(file.fileno())
         times_s.append(time.monotonic() - began_s)
@@ -69,23 +69,23 @@ def pace(times_s):
     return f"{len(times_s) / sum(times_s):.0f} files/s, the slowest {max(times_s) * 1000:.0f} ms"
 
 
-def beside_workload(folder, point):
+def beside_workload(directory, point):
     stop, times_s = threading.Event(), []
-    server = open_cluster(folder / "cluster").running()["meta-1"]
+    server = open_cluster(directory / "cluster").running()["meta-1"]
     worker = threading.Thread(target=work, args=(point / "work", stop, times_s))
     worker.start()
     try:
         time.sleep(ALONE_S)
         alone, idle_mib = list(times_s), own_bytes(server) / MIB
         took_s, cpu_s, own_mib, server_mib = measure(
-            "backup", "create", folder / "cluster", folder / "backup", server=server
+            "backup", "create", directory / "cluster", directory / "backup", server=server
         )
     finally:
         stop.set()
         worker.join()
     return (
         f"backup: {took_s:.0f} s ({cpu_s:.0f} s of CPU in the command),"
-        f" {(folder / 'backup').stat().st_size / MIB:.0f} MiB, command {own_mib:.0f} MiB,"
+        f" {(directory / 'backup').stat().st_size / MIB:.0f} MiB, command {own_mib:.0f} MiB,"
         f" metaserver from {idle_mib:.0f} to {server_mib:.0f} MiB\n"
         f"workload alone: {pace(alone)}; beside the backup: {pace(times_s[len(alone) :])}\n"
     )
@@ -93,16 +93,18 @@ def beside_workload(folder, point):
 
 def main(count):
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        folder = Path(name)
-        cluster, point = folder / "cluster", folder / "mnt"
+        directory = Path(name)
+        cluster, point = directory / "cluster", directory / "mnt"
         point.mkdir()
-        state_bytes = apart(lambda: synthesize(folder, count))
+        state_bytes = apart(lambda: synthesize(directory, count))
         sys.stdout.write(f"{count:,} files, a state of {state_bytes / MIB:.0f} MiB\n")
         try:
-            took_s, cpu_s, mib, _ = measure("backup", "restore", folder / "seed", cluster, "--yes")
+            took_s, cpu_s, mib, _ = measure(
+                "backup", "restore", directory / "seed", cluster, "--yes"
+            )
             sys.stdout.write(f"restore: {took_s:.0f} s ({cpu_s:.0f} s of CPU), {mib:.0f} MiB\n")
             measure("mount", cluster, point)
-            sys.stdout.write(beside_workload(folder, point))
+            sys.stdout.write(beside_workload(directory, point))
         finally:
             subprocess.run([*TIDEFS, "umount", point], check=False)
             subprocess.run([*TIDEFS, "down", cluster, "--force"], check=False)

@@ -1,4 +1,5 @@
-"""The chunk store alone, on a real folder: run it as ``python -m tidefs.tests.bench.chunk_store``.
+"""The chunk store alone, on a real directory: run it as ``python -m
+tidefs.tests.bench.chunk_store``.
 
 Prints MB/s for 1 MiB writes and reads, and microseconds for 4 KiB writes, reads and fsyncs, beside
 the same bytes through plain system calls.
@@ -11,7 +12,7 @@ import time
 from collections.abc import Callable
 
 import trio
-from tidefs.chunkserver.storage.store import Settings, Store, make_folders
+from tidefs.chunkserver.storage.store import Settings, Store, make_directories
 from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
@@ -33,10 +34,10 @@ def timed(what: str, count: int, size: int, do: Callable[[int], object]) -> None
     report(what, time.perf_counter() - began, count, count * size)
 
 
-async def bench_store(folder: str) -> None:
-    disk = RealDisk(folder)
+async def bench_store(directory: str) -> None:
+    disk = RealDisk(directory)
     settings = Settings(server=1)
-    await make_folders(disk, settings)
+    await make_directories(disk, settings)
     async with trio.open_nursery() as nursery:
         store = Store(disk, RealClock(), settings, lambda error: None)
         await nursery.start(store.run)
@@ -102,10 +103,10 @@ async def write_and_sync(store: Store, handle: int, data: memoryview) -> None:
         await store.sync(handle)
 
 
-def bench_plain(folder: str) -> None:
+def bench_plain(directory: str) -> None:
     """The floor: one file, system calls."""
     large, small = os.urandom(MIB), os.urandom(SMALL)
-    descriptor = os.open(os.path.join(folder, "plain"), os.O_RDWR | os.O_CREAT, 0o600)
+    descriptor = os.open(os.path.join(directory, "plain"), os.O_RDWR | os.O_CREAT, 0o600)
     timed("plain: pwrite 1 MiB", 256, MIB, lambda n: os.pwrite(descriptor, large, n * MIB))
     timed("plain: pread 1 MiB", 256, MIB, lambda n: os.pread(descriptor, MIB, n * MIB))
     timed("plain: pwrite 4 KiB", 10_000, SMALL, lambda n: os.pwrite(descriptor, small, n * SMALL))
@@ -120,9 +121,9 @@ def bench_plain(folder: str) -> None:
 
 def main() -> None:
     below = sys.argv[1] if len(sys.argv) > 1 else None
-    with tempfile.TemporaryDirectory(dir=below) as folder:
-        trio.run(bench_store, folder)
-        bench_plain(folder)
+    with tempfile.TemporaryDirectory(dir=below) as directory:
+        trio.run(bench_store, directory)
+        bench_plain(directory)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Which process spends how much CPU on one operation: a mounted cluster folder, measured.
+"""Which process spends how much CPU on one operation: a mounted cluster directory, measured.
 
     python tests/bench/cpu_per_operation.py CLUSTER MOUNTPOINT [--count 1000]
 

@@ -60,7 +60,7 @@ def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with stage(1, 1) as cluster:
         tidefs("access", "enable", cluster.cluster, "--address", "127.0.0.1")
-        released = unpack("0.2", cluster.folder / "released")
+        released = unpack("0.2", cluster.directory / "released")
         whole = _costs(cluster, released, options)
         delta = _costs(cluster, None, options)
     sys.stdout.write("| case | sent | fetched | time: save | read | CPU: save | read |\n")
@@ -79,7 +79,7 @@ def _costs(
     cluster: Stage, release: Path | None, options: argparse.Namespace
 ) -> dict[tuple[str, bool], tuple[Cost, Cost]]:
     name = "whole" if release else "delta"
-    writer, reader = (Laptop(cluster.folder, f"{name}-{role}") for role in ("writer", "reader"))
+    writer, reader = (Laptop(cluster.directory, f"{name}-{role}") for role in ("writer", "reader"))
     for laptop in (writer, reader):
         said = tidefs("access", "add", cluster.cluster, laptop.name)
         laptop.mount(release, re.findall(r"tidefs mount (\S+)", said)[0], "--mode", options.mode)

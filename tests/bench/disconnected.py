@@ -8,7 +8,7 @@
 - ``warm``: work in a hoarded tree with and without servers, in turns.
 - ``return``: the round trips of mounts that come back after they were cut off for SECONDS.
 
-It starts clusters on this machine, in a temporary folder, and mounts them as root.
+It starts clusters on this machine, in a temporary directory, and mounts them as root.
 """
 
 import argparse
@@ -38,13 +38,13 @@ def begin(headings: tuple[str, ...], texts: int = 1) -> None:
 
 
 @contextmanager
-def cluster(folder: Path) -> Iterator[Path]:
+def cluster(directory: Path) -> Iterator[Path]:
     """One with three copies."""
-    run(*TIDEFS, "up", folder)
+    run(*TIDEFS, "up", directory)
     try:
-        yield folder
+        yield directory
     finally:
-        run(*TIDEFS, "down", folder)
+        run(*TIDEFS, "down", directory)
 
 
 def measure(asked: argparse.Namespace, top: Path) -> None:

@@ -18,7 +18,7 @@ from tidefs.tests.bench.disconnected_mount import TIDEFS, Mount, mounted, run
 from tidefs.tests.namespaces import Net
 
 HEADINGS = "changed meanwhile", "until it is connected", "all files looked at", "all files read"
-PER_FOLDER = 100
+PER_DIRECTORY = 100
 CHANGED = 100
 PORT = 7000
 OLD, NEW = b"x" * 1_000, b"y" * 1_000
@@ -27,13 +27,13 @@ CHANGES = {"still": "nothing", "here": f"{CHANGED} files here", "there": f"{CHAN
 
 
 @contextmanager
-def servers(folder: Path, net: Net) -> Iterator[str]:
+def servers(directory: Path, net: Net) -> Iterator[str]:
     """A metaserver and three chunkservers on the machine "home"; the address of the first."""
     addresses = [f"{net.address('home')}:{PORT + number}" for number in range(4)]
     processes = []
     try:
         for number, address in enumerate(addresses, 1):
-            place = folder / f"server{number}"
+            place = directory / f"server{number}"
             (place / "data").mkdir(parents=True)
             role = "metaserver" if number == 1 else "chunkserver"
             more = "replicas = 3" if number == 1 else f'metaservers = ["tcp:{addresses[0]}"]'
@@ -59,13 +59,17 @@ class Tree:
 
     def __init__(self, top: Path, count: int) -> None:
         self.top = top
-        self._folders = [top / f"d{folder}" for folder in range(count // PER_FOLDER)]
-        self._files = [folder / str(file) for file in range(PER_FOLDER) for folder in self._folders]
+        self._directories = [top / f"d{directory}" for directory in range(count // PER_DIRECTORY)]
+        self._files = [
+            directory / str(file)
+            for file in range(PER_DIRECTORY)
+            for directory in self._directories
+        ]
 
     def fill(self) -> None:
         """Make them."""
-        for folder in self._folders:
-            folder.mkdir(parents=True)
+        for directory in self._directories:
+            directory.mkdir(parents=True)
         for path in sorted(self._files):
             path.write_bytes(OLD)
 
@@ -103,18 +107,18 @@ def come_back(mount: Mount, tree: Tree, net: Net, machine: str) -> Iterator[str]
         yield f"{mount.round_trips - trips_before:,}, {kib:,.0f} KiB"
 
 
-def rows(folder: Path, count: int, away_s: float) -> Iterator[list[str]]:
+def rows(directory: Path, count: int, away_s: float) -> Iterator[list[str]]:
     """``count``: so many files has each mount; it is cut off for ``away_s``."""
     with ExitStack() as stack:
         net = stack.enter_context(Net(["home", *CHANGES]))
-        source = stack.enter_context(servers(folder, net))
+        source = stack.enter_context(servers(directory, net))
         home = net.inside("home")
-        other = stack.enter_context(mounted(source, folder / "other", "strict", inside=home))
+        other = stack.enter_context(mounted(source, directory / "other", "strict", inside=home))
 
         def leave(machine: str) -> tuple[Mount, float]:
             """Fill a mount, and cut it off; when that was."""
             inside = net.inside(machine)
-            mount = stack.enter_context(mounted(source, folder / machine, inside=inside))
+            mount = stack.enter_context(mounted(source, directory / machine, inside=inside))
             tree = Tree(mount.point / machine, count)
             tree.top.mkdir()
             mount.disconnect()  # files are made in less time then

@@ -22,8 +22,8 @@ from tidefs.deploy.cli import main as tidefs
 from tidefs.fs.ports.network_real import RealStream
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
-MOUNT_PATIENCE_S = 60
-STATE_PATIENCE_S = 300
+MOUNT_TIMEOUT_S = 60
+STATE_TIMEOUT_S = 300
 
 
 def run(*words: str | Path, **options: Any) -> str:
@@ -39,18 +39,18 @@ def run_json(*words: str | Path) -> Any:
     return json.loads(run(*TIDEFS, *words, "--json"))
 
 
-def unpack(archive: Path, folder: Path) -> None:
+def unpack(archive: Path, directory: Path) -> None:
     """The source in Python of a tree."""
-    run("tar", "-xf", archive, "-C", folder, "--wildcards", "*.py")
+    run("tar", "-xf", archive, "-C", directory, "--wildcards", "*.py")
 
 
 class Mount:
     """A mount, and what it has cost."""
 
-    def __init__(self, folder: Path) -> None:
-        self.point = folder / "point"
-        self._counts = folder / "counts"
-        self._log = folder / "log"
+    def __init__(self, directory: Path) -> None:
+        self.point = directory / "point"
+        self._counts = directory / "counts"
+        self._log = directory / "log"
 
     @property
     def bytes(self) -> int:
@@ -64,7 +64,7 @@ class Mount:
 
     def wait_for(self, state: str) -> None:
         """Return when the connection is in this state."""
-        until = time.monotonic() + STATE_PATIENCE_S
+        until = time.monotonic() + STATE_TIMEOUT_S
         while (found := run_json("stats", self.point)["connection"]["state"]) != state:
             if time.monotonic() > until:
                 raise SystemExit(f"{self.point} is {found}, not {state}")
@@ -96,32 +96,33 @@ def _time_of(line: str) -> float:
 @contextmanager
 def mounted(
     source: str | Path,
-    folder: Path,
+    directory: Path,
     mode: str = "coda",
     *,
     optimises: bool = True,
     inside: Sequence[str] = (),
 ) -> Iterator[Mount]:
-    """Mount on ``folder/point``. ``inside``: the command that runs another one on its machine."""
-    point, counts = folder / "point", folder / "counts"
+    """Mount on ``directory/point``. ``inside``: the command that runs another one on its
+    machine."""
+    point, counts = directory / "point", directory / "counts"
     point.mkdir(parents=True)
-    environment = {**os.environ, "XDG_CACHE_HOME": str(folder / "cache")}
+    environment = {**os.environ, "XDG_CACHE_HOME": str(directory / "cache")}
     words = [*([] if optimises else ["--whole-log"]), counts]
     mount = ["mount", "--foreground", "--mode", mode, source, point]
     command = [*inside, sys.executable, __file__, *words, "--", *mount]
-    log = (folder / "log").open("w")
+    log = (directory / "log").open("w")
     process = subprocess.Popen(list(map(str, command)), env=environment, stderr=log, stdout=log)
     try:
-        until = time.monotonic() + MOUNT_PATIENCE_S
+        until = time.monotonic() + MOUNT_TIMEOUT_S
         while mountinfo.mount_at(str(point)) is None:
             if process.poll() is not None or time.monotonic() > until:
-                raise SystemExit(f"no mount: {(folder / 'log').read_text()[-2000:]}")
+                raise SystemExit(f"no mount: {(directory / 'log').read_text()[-2000:]}")
             with suppress(subprocess.TimeoutExpired):
                 process.wait(0.05)
-        yield Mount(folder)
+        yield Mount(directory)
     finally:
         subprocess.run([*TIDEFS, "umount", point], check=False, capture_output=True)
-        process.wait(timeout=MOUNT_PATIENCE_S)
+        process.wait(timeout=MOUNT_TIMEOUT_S)
 
 
 # --- the process of the mount ---------------------------------------------------------------------

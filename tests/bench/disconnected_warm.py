@@ -23,11 +23,11 @@ def edit(top: Path) -> None:
 
 def create(top: Path) -> None:
     """Make small files, and remove them."""
-    folder = top / "created"
-    folder.mkdir()
+    directory = top / "created"
+    directory.mkdir()
     for number in range(200):
-        (folder / f"{number}").write_bytes(b"small")
-    run("rm", "-r", folder)
+        (directory / f"{number}").write_bytes(b"small")
+    run("rm", "-r", directory)
 
 
 WARM: dict[str, Callable[[Path], object]] = {

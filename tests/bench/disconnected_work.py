@@ -22,26 +22,26 @@ class Size(NamedTuple):
     is_quick: bool
 
 
-def untar(folder: Path, size: Size) -> None:
+def untar(directory: Path, size: Size) -> None:
     """Unpack a source tree."""
-    unpack(size.archive, folder)
+    unpack(size.archive, directory)
 
 
-def git(folder: Path, size: Size) -> None:
+def git(directory: Path, size: Size) -> None:
     """Some commits, a branch that is merged, and a repack."""
-    untar(folder, size._replace(archive=library_archive(QUICK)))
+    untar(directory, size._replace(archive=library_archive(QUICK)))
 
     def do(*words: str) -> None:
-        run("git", "-c", "user.name=n", "-c", "user.email=e", *words, cwd=folder)
+        run("git", "-c", "user.name=n", "-c", "user.email=e", *words, cwd=directory)
 
     do("init", "-q", "-b", "main")
     for commit in range(5 if size.is_quick else 20):
-        for path in sorted(folder.rglob("*.py"))[commit::10]:
+        for path in sorted(directory.rglob("*.py"))[commit::10]:
             path.write_text(path.read_text() + f"# {commit}\n")
         do("add", "-A")
         do("commit", "-q", "-m", f"{commit}")
     do("checkout", "-q", "-b", "other", "HEAD~2")
-    (folder / "new").write_text("new\n")
+    (directory / "new").write_text("new\n")
     do("add", "-A")
     do("commit", "-q", "-m", "new")
     do("checkout", "-q", "main")
@@ -49,11 +49,11 @@ def git(folder: Path, size: Size) -> None:
     do("gc", "-q")
 
 
-def build(folder: Path, size: Size) -> None:
+def build(directory: Path, size: Size) -> None:
     """What a compiler writes, and the clean builds that follow."""
     count = 30 if size.is_quick else 200
     for _ in range(3):
-        objects = folder / "objects"
+        objects = directory / "objects"
         objects.mkdir()
         for number in range(count):
             assembly = objects / f"{number}.s"
@@ -61,8 +61,8 @@ def build(folder: Path, size: Size) -> None:
             (objects / f"{number}.o.tmp").write_bytes(b"o" * 8_000)
             (objects / f"{number}.o.tmp").rename(objects / f"{number}.o")
             assembly.unlink()
-        (folder / "program.new").write_bytes(b"p" * 8_000 * count)
-        (folder / "program.new").rename(folder / "program")
+        (directory / "program.new").write_bytes(b"p" * 8_000 * count)
+        (directory / "program.new").rename(directory / "program")
         for path in objects.iterdir():
             path.unlink()
         objects.rmdir()
@@ -73,10 +73,10 @@ WORKLOADS: dict[str, Callable[[Path, Size], None]] = {"untar": untar, "git": git
 
 def row(mount: Mount, name: str, size: Size) -> list[str]:
     """A workload without servers, and its reintegration."""
-    folder = Path(tempfile.mkdtemp(dir=mount.point))
+    directory = Path(tempfile.mkdtemp(dir=mount.point))
     mount.disconnect()
     began = time.perf_counter()
-    WORKLOADS[name](folder, size)
+    WORKLOADS[name](directory, size)
     elapsed_s = time.perf_counter() - began
     status, bytes_before, trips_before = mount.disconnect(), mount.bytes, mount.round_trips
     back_s = mount.reconnect()

@@ -142,11 +142,11 @@ def _create(paths: list[str]) -> None:
         os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
 
 
-def _list(folder: Path) -> None:
-    with os.scandir(folder) as entries:
+def _list(directory: Path) -> None:
+    with os.scandir(directory) as entries:
         count = sum(entry.stat(follow_symlinks=False).st_size >= 0 for entry in entries)
     if count != ENTRIES:
-        raise SystemExit(f"{folder} has {count} entries")
+        raise SystemExit(f"{directory} has {count} entries")
 
 
 def _read_directly(path: Path) -> float:
@@ -158,10 +158,10 @@ def _read_directly(path: Path) -> float:
 
     def read(number: int) -> Iterator[None]:
         dice = random.Random(number)
-        room = [memoryview(buffer)[:READ_BYTES]]
+        space = [memoryview(buffer)[:READ_BYTES]]
         blocks = FILE_MIB * MIB // READ_BYTES
         while True:
-            yield os.preadv(descriptor, room, dice.randrange(blocks) * READ_BYTES) and None
+            yield os.preadv(descriptor, space, dice.randrange(blocks) * READ_BYTES) and None
 
     try:
         return operations_per_s(PROCESSES, READ_S, read)

@@ -59,10 +59,10 @@ class Prober(threading.Thread):
         return max((b - a for a, b in itertools.pairwise(near)), default=until - since)
 
 
-def leader(folder: Path) -> tuple[str, int]:
+def leader(directory: Path) -> tuple[str, int]:
     """Name and process id of the leader."""
     while True:
-        asked = [*TIDEFS, "cluster", "status", str(folder), "--json"]
+        asked = [*TIDEFS, "cluster", "status", str(directory), "--json"]
         done = subprocess.run(asked, check=False, capture_output=True)
         members = json.loads(done.stdout or b'{"members": []}')["members"]
         for member in members:
@@ -75,17 +75,17 @@ def rest(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def measure(folder: Path, point: Path, kills: int) -> list[float]:
+def measure(directory: Path, point: Path, kills: int) -> list[float]:
     """The gaps, in seconds."""
-    up = [*TIDEFS, "up", str(folder), "--metaservers", "3", "--chunkservers", "1"]
+    up = [*TIDEFS, "up", str(directory), "--metaservers", "3", "--chunkservers", "1"]
     subprocess.run([*up, "--replicas", "1"], check=True, capture_output=True)
-    subprocess.run([*TIDEFS, "mount", str(folder), str(point)], check=True, capture_output=True)
+    subprocess.run([*TIDEFS, "mount", str(directory), str(point)], check=True, capture_output=True)
     prober = Prober(point)
     gaps: list[float] = []
     try:
         prober.start()
         for number in range(1, kills + 1):
-            _, pid = leader(folder)
+            _, pid = leader(directory)
             rest(SETTLE_S + random.random() / 10)
             killed = time.monotonic()
             os.kill(pid, signal.SIGKILL)
@@ -95,11 +95,11 @@ def measure(folder: Path, point: Path, kills: int) -> list[float]:
                 raise SystemExit(prober.failure)
             gaps.append(gap)
             sys.stderr.write(f"kill {number}: {gap * 1000:.0f} ms\n")
-            subprocess.run([*TIDEFS, "up", str(folder)], check=True, capture_output=True)
+            subprocess.run([*TIDEFS, "up", str(directory)], check=True, capture_output=True)
     finally:
         prober.stop()
         subprocess.run([*TIDEFS, "umount", str(point)], check=False, capture_output=True)
-        subprocess.run([*TIDEFS, "down", str(folder)], check=False, capture_output=True)
+        subprocess.run([*TIDEFS, "down", str(directory)], check=False, capture_output=True)
     return gaps
 
 

@@ -45,26 +45,26 @@ class Measured(NamedTuple):
 
 
 @contextlib.contextmanager
-def group(folder: Path, metaservers: int) -> Iterator[str]:
+def group(directory: Path, metaservers: int) -> Iterator[str]:
     """A running cluster; the address of its leader."""
-    up = [*TIDEFS, "up", str(folder), "--metaservers", str(metaservers)]
+    up = [*TIDEFS, "up", str(directory), "--metaservers", str(metaservers)]
     subprocess.run([*up, "--chunkservers", "1", "--replicas", "1"], check=True, capture_output=True)
     try:
-        yield leader_address(folder)
+        yield leader_address(directory)
     finally:
-        subprocess.run([*TIDEFS, "down", str(folder)], check=False, capture_output=True)
+        subprocess.run([*TIDEFS, "down", str(directory)], check=False, capture_output=True)
 
 
-def leader_address(folder: Path) -> str:
+def leader_address(directory: Path) -> str:
     """Where the leader listens, from `tidefs cluster status`."""
-    asked = [*TIDEFS, "cluster", "status", str(folder), "--json"]
+    asked = [*TIDEFS, "cluster", "status", str(directory), "--json"]
     members = json.loads(subprocess.run(asked, check=True, capture_output=True).stdout)["members"]
     name = next(member["name"] for member in members if member["role"] == "leader")
-    return f"unix:{folder}/run/{name}.sock"
+    return f"unix:{directory}/run/{name}.sock"
 
 
 class Creator:
-    """One session on the leader, and the folder that its files go to."""
+    """One session on the leader, and the directory that its files go to."""
 
     def __init__(self, peer: Peer, session: int, directory: int) -> None:
         self.peer = peer
@@ -177,8 +177,8 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        folder = Path(name)
-        with group(folder / "one", 1) as one, group(folder / "three", 3) as three:
+        directory = Path(name)
+        with group(directory / "one", 1) as one, group(directory / "three", 3) as three:
             trio.run(measure, {1: one, 3: three}, options.rounds, options.seconds)
     return 0
 

@@ -4,7 +4,7 @@
         [--chunks 10000,100000,1000000] [--files 100000,1000000] [--sessions 1000] [--mounts 100]
 
 Files and chunks are synthetic: they are only in the metadata. One row of Markdown for each figure.
-The largest sizes need some minutes, and 2 GB in the folder for temporary files.
+The largest sizes need some minutes, and 2 GB in the directory for temporary files.
 """
 
 import argparse

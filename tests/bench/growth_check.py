@@ -34,14 +34,14 @@ def measure(counts: list[int]) -> list[str]:
     return rows
 
 
-def _fill(folder: Path, count: int) -> None:
-    kv = LmdbKeyValue(str(folder))
+def _fill(directory: Path, count: int) -> None:
+    kv = LmdbKeyValue(str(directory))
     Synthetic(State(kv), kv.commit).add_files([b"file-%d" % number for number in range(count)])
     kv.close()
 
 
-async def _check(folder: Path) -> dict[str, float]:
-    store = LmdbStore(str(folder), LmdbKeyValue(str(folder)))
+async def _check(directory: Path) -> dict[str, float]:
+    store = LmdbStore(str(directory), LmdbKeyValue(str(directory)))
     turns_s = [0.0]
     before, began = own_bytes(), time.monotonic()
     async with trio.open_nursery() as nursery:

@@ -31,9 +31,9 @@ def measure(counts: list[int]) -> list[str]:
     return rows
 
 
-async def _checkpoint(folder: str, count: int) -> dict[str, float]:
-    disk = RealDisk(folder)
-    store = await LmdbStores(disk, folder, CLUSTER).open_empty()
+async def _checkpoint(directory: str, count: int) -> dict[str, float]:
+    disk = RealDisk(directory)
+    store = await LmdbStores(disk, directory, CLUSTER).open_empty()
     state = State(store.kv)
     Synthetic(state, store.commit).add_files([b"file-%d" % number for number in range(count)])
     checkpoints = Checkpoints(disk, CLUSTER)

@@ -31,7 +31,7 @@ from tidefs.fs.rpc.peer import Handler, Incoming, Mutation, Peer, connect, no_re
 from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.node import run_node
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.storage.data_folder import format_folder
+from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
 LONG_BYTES = 10**13
@@ -71,29 +71,29 @@ class Turns(trio.abc.Instrument):
 def measure(sizes: Sizes) -> list[str]:
     """The rows of the table."""
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        folder = Path(name)
-        apart(lambda: trio.run(_fill, folder, sizes))
-        others = Apart(lambda: trio.run(_use, folder, sizes))
+        directory = Path(name)
+        apart(lambda: trio.run(_fill, directory, sizes))
+        others = Apart(lambda: trio.run(_use, directory, sizes))
         turns = Turns()
-        phases = trio.run(_serve, folder, others, instruments=[turns])
+        phases = trio.run(_serve, directory, others, instruments=[turns])
     rows = []
     for what, (begin, end) in phases.items():
         rows.append(f"| longest turn: {what} | CPU ms | {turns.longest_ms(begin, end):,.0f} |")
     return rows
 
 
-def _config(folder: Path) -> MetaserverConfig:
-    address = f"unix:{folder}/{SOCKET}"
+def _config(directory: Path) -> MetaserverConfig:
+    address = f"unix:{directory}/{SOCKET}"
     return MetaserverConfig(
-        cluster=CLUSTER, server=1, data=str(folder), listen=[address], trash=Duration(0)
+        cluster=CLUSTER, server=1, data=str(directory), listen=[address], trash=Duration(0)
     )
 
 
-async def _fill(folder: Path, sizes: Sizes) -> None:
-    config, disk = _config(folder), RealDisk(str(folder))
+async def _fill(directory: Path, sizes: Sizes) -> None:
+    config, disk = _config(directory), RealDisk(str(directory))
     identity = Identity(CLUSTER, METASERVER, config.server)
-    await format_folder(disk, identity, config.data, config.founders("bench"))
-    store = await LmdbStores(disk, str(folder), CLUSTER).open_empty()
+    await format_directory(disk, identity, config.data, config.founders("bench"))
+    store = await LmdbStores(disk, str(directory), CLUSTER).open_empty()
     synthetic = Synthetic(State(store.kv), store.commit)
     synthetic.add_files([b"long"], sizes.long)
     names = [b"file-%d" % number for number in range(sizes.files)]
@@ -101,13 +101,13 @@ async def _fill(folder: Path, sizes: Sizes) -> None:
     store.close()
 
 
-async def _serve(folder: Path, others: Apart) -> dict[str, tuple[float, float]]:
+async def _serve(directory: Path, others: Apart) -> dict[str, tuple[float, float]]:
     """The metaserver, until the others are done; what they did, and when."""
     gc.set_threshold(*COLLECT_AFTER)  # as in a server's process
-    ports = Ports(RealClock(), RealRandomness(), RealDisk(str(folder)), RealNetwork())
-    stores = LmdbStores(ports.disk, str(folder), CLUSTER)
+    ports = Ports(RealClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork())
+    stores = LmdbStores(ports.disk, str(directory), CLUSTER)
     async with trio.open_nursery() as nursery:
-        await nursery.start(run_node, _config(folder), ports, stores)
+        await nursery.start(run_node, _config(directory), ports, stores)
         phases: dict[str, tuple[float, float]] = await trio.to_thread.run_sync(others.outcome)
         nursery.cancel_scope.cancel()
     return phases
@@ -121,8 +121,8 @@ class Chunkserver:
         self.left = chunks
         """How many chunks it has not been told to delete."""
 
-    async def start(self, folder: Path, nursery: trio.Nursery) -> None:
-        peer = await _connect(folder, CHUNKSERVER, self.server, self._obey, nursery)
+    async def start(self, directory: Path, nursery: trio.Nursery) -> None:
+        peer = await _connect(directory, CHUNKSERVER, self.server, self._obey, nursery)
         place = ServerPlace(self.server, f"host{self.server}", [])
         await _insist(peer, Register(place, 1, 100 * TIB, 50 * TIB))
         nursery.start_soon(_repeat, peer, Heartbeat(100 * TIB, 50 * TIB))
@@ -135,9 +135,9 @@ class Chunkserver:
         incoming.reply(Done())
 
 
-async def _use(folder: Path, sizes: Sizes) -> dict[str, tuple[float, float]]:
+async def _use(directory: Path, sizes: Sizes) -> dict[str, tuple[float, float]]:
     """Report chunks and delete files; when each of it was done."""
-    while not (folder / SOCKET).exists():  # noqa: ASYNC110 - it is another process
+    while not (directory / SOCKET).exists():  # noqa: ASYNC110 - it is another process
         await trio.sleep(LOOK_S)
     phases = {}
     many = sizes.files * sizes.chunks_each
@@ -145,9 +145,9 @@ async def _use(folder: Path, sizes: Sizes) -> dict[str, tuple[float, float]]:
     async with trio.open_nursery() as nursery:
         began = time.monotonic()
         for server in servers:
-            await server.start(folder, nursery)
+            await server.start(directory, nursery)
         phases[f"chunkservers report {sizes.long + many:,} chunks"] = began, time.monotonic()
-        client = await _connect(folder, CLIENT, 0, no_requests, nursery)
+        client = await _connect(directory, CLIENT, 0, no_requests, nursery)
         session = (await client.call(OpenSession(bytes(16), "bench", 1))).session
         nursery.start_soon(_repeat, client, KeepAlive(session))
         names = [b"file-%d" % number for number in range(sizes.files)]
@@ -188,8 +188,8 @@ async def _repeat(peer: Peer, request: Request[Any]) -> None:
 
 
 async def _connect(
-    folder: Path, role: str, server: int, handler: Handler, nursery: trio.Nursery
+    directory: Path, role: str, server: int, handler: Handler, nursery: trio.Nursery
 ) -> Peer:
     ports = Ports(RealClock(), RealRandomness(), None, RealNetwork())  # type: ignore[arg-type]
     hello = Identity(CLUSTER, role, server).hello()
-    return await connect(ports, _config(folder).listen[0], hello, handler, nursery)
+    return await connect(ports, _config(directory).listen[0], hello, handler, nursery)

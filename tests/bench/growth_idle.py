@@ -60,19 +60,19 @@ def measure(counts: list[int]) -> list[str]:
     return rows
 
 
-def _fill(folder: Path, count: int) -> None:
-    kv = LmdbKeyValue(str(folder))
+def _fill(directory: Path, count: int) -> None:
+    kv = LmdbKeyValue(str(directory))
     names = [b"file-%d" % number for number in range(count // CHUNKS_PER_FILE)]
     Synthetic(State(kv), kv.commit).add_files(names, CHUNKS_PER_FILE)
     kv.close()
 
 
-def _watch(folder: Path, count: int) -> dict[str, float]:
-    return trio.run(_idle, folder, count, clock=trio.testing.MockClock(autojump_threshold=0))
+def _watch(directory: Path, count: int) -> dict[str, float]:
+    return trio.run(_idle, directory, count, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-async def _idle(folder: Path, count: int) -> dict[str, float]:
-    kv = LmdbKeyValue(str(folder))
+async def _idle(directory: Path, count: int) -> dict[str, float]:
+    kv = LmdbKeyValue(str(directory))
     state = State(kv)
     config = MetaserverConfig(cluster=CLUSTER, server=1, data="", listen=["unix:/nowhere"])
     clock = PauseAwareClock(JumpingClock(), 10**12)  # type: ignore[arg-type]

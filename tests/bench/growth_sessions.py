@@ -12,12 +12,12 @@ from pathlib import Path
 import trio
 from group import group
 from growth_state import own_bytes
-from promises import Promisee, give_up, open_promisee
+from promises import LeaseHolder, give_up, open_promisee
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
+from tidefs.fs.messages.leases import Claim
 from tidefs.fs.messages.meta import MakeDirectory, ResumeSession, SetAttributes
-from tidefs.fs.messages.promises import Claim
 from tidefs.fs.messages.raft import GetMember
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
@@ -49,7 +49,7 @@ def _ports() -> Ports:
     return Ports(RealClock(), RealRandomness(), None, RealNetwork())  # type: ignore[arg-type]
 
 
-async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[Promisee]:
+async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[LeaseHolder]:
     ports = _ports()
     found = [await open_promisee(ports, leader, nursery) for _ in range(count)]
     for one in found:
@@ -57,7 +57,7 @@ async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[Promisee
     return found
 
 
-async def _keep_alive(session: Promisee) -> None:
+async def _keep_alive(session: LeaseHolder) -> None:
     """Until its connection ends."""
     try:
         await session.keep_alive()
@@ -77,19 +77,19 @@ async def _memory(leader: str, sessions: int) -> int:
     return taken
 
 
-async def _claim_directory(session: Promisee, number: int) -> int:
+async def _claim_directory(session: LeaseHolder, number: int) -> int:
     """Each mount works in a directory of its own, as in a home directory."""
     request = MakeDirectory(parent=ROOT, name=b"home-%d" % number, mode=0o755, uid=0, gid=0)
     made = await session.peer.call(request, mutation=Mutation(session.session, 0, 1))
-    assert (await session.peer.call(Claim(made.attributes.inode))).promised
+    assert (await session.peer.call(Claim(made.attributes.inode))).leased
     return made.attributes.inode
 
 
 async def _failover(leader: str, mounts: int) -> float:
     """The leader and one client die together. How long it takes until all others have made a
     change."""
-    folder = Path(leader.removeprefix("unix:")).parent
-    others = [f"unix:{path}" for path in folder.glob("meta*.sock") if f"unix:{path}" != leader]
+    directory = Path(leader.removeprefix("unix:")).parent
+    others = [f"unix:{path}" for path in directory.glob("meta*.sock") if f"unix:{path}" != leader]
     async with trio.open_nursery() as nursery:
         sessions = await _open(leader, mounts, nursery)
         homes = [await _claim_directory(one, number) for number, one in enumerate(sessions)]
@@ -105,7 +105,9 @@ async def _failover(leader: str, mounts: int) -> float:
     return took_s
 
 
-async def _go_on(session: Promisee, home: int, addresses: list[str], nursery: trio.Nursery) -> None:
+async def _go_on(
+    session: LeaseHolder, home: int, addresses: list[str], nursery: trio.Nursery
+) -> None:
     """Make a change with whoever leads."""
     await _resume(session, home, addresses, nursery)
     change, mutation = SetAttributes(home, mtime_now=True), Mutation(session.session, 0, 2)
@@ -113,7 +115,7 @@ async def _go_on(session: Promisee, home: int, addresses: list[str], nursery: tr
 
 
 async def _resume(
-    session: Promisee, home: int, addresses: list[str], nursery: trio.Nursery
+    session: LeaseHolder, home: int, addresses: list[str], nursery: trio.Nursery
 ) -> None:
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     while True:

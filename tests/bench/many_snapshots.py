@@ -135,8 +135,8 @@ def main():
     gc.disable()
     results = []
     for snapshots in FEW, many:
-        with tempfile.TemporaryDirectory() as folder:
-            kv = LmdbKeyValue(folder)
+        with tempfile.TemporaryDirectory() as directory:
+            kv = LmdbKeyValue(directory)
             results.append(measure(Bench(kv), snapshots))
             kv.close()
     sys.stdout.write(f"{'the longest, in ms; snapshots:':32}{FEW:8,}{many:8,}\n")

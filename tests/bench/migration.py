@@ -33,8 +33,8 @@ COMMIT_EVERY = 200
 class Member:
     """Applies requests, and records the longest entry of each kind."""
 
-    def __init__(self, folder):
-        self.kv = LmdbKeyValue(folder)
+    def __init__(self, directory):
+        self.kv = LmdbKeyValue(directory)
         self.state = State(self.kv)
         self.longest_ms = {}
 
@@ -58,9 +58,9 @@ class Member:
         return used_bytes
 
 
-def fill(folder, count):
+def fill(directory, count):
     """A tree at cluster version 2; returns the size of the state."""
-    member = Member(folder)
+    member = Member(directory)
     member.apply(entries.RaiseVersion(2))
     member.apply(entries.FormatCluster("bench", 1, 0o755, 0, 0))
     member.apply(SetTrash(0, 3_600))
@@ -70,19 +70,19 @@ def fill(folder, count):
     tables = member.state.tables
     for number in range(count // FILES_IN_DIRECTORY):
         made = member.apply(meta.MakeDirectory(top, b"directory-%d" % number, 0o755, 0, 0))
-        directory = tables.inodes.require(made.attributes.inode)
+        parent = tables.inodes.require(made.attributes.inode)
         for name in range(FILES_IN_DIRECTORY):
             inode = tables.inodes.new(Kind.FILE, 0o644, 0, 0, 0)
             inode.links = 1
-            tables.names.add(directory, b"file-%d.txt" % name, inode, 0)
+            tables.names.add(parent, b"file-%d.txt" % name, inode, 0)
             tables.inodes.put(inode)
-        tables.inodes.put(directory)
+        tables.inodes.put(parent)
     tables.put_totals()
     return member.close()
 
 
-def migrate(folder):
-    member = Member(folder)
+def migrate(directory):
+    member = Member(directory)
     before_bytes, began_s = own_bytes(), time.thread_time()
     member.apply(entries.RaiseVersion(3))
     while not member.state.totals.migrated_index:
@@ -121,9 +121,9 @@ def main(counts):
     gc.set_threshold(*COLLECT_AFTER)  # as in a server's process
     for count in counts:
         with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-            folder = str(Path(name))
-            before_bytes = apart(lambda count=count, folder=folder: fill(folder, count))
-            found = apart(lambda folder=folder: migrate(folder))
+            directory = str(Path(name))
+            before_bytes = apart(lambda count=count, directory=directory: fill(directory, count))
+            found = apart(lambda directory=directory: migrate(directory))
         longest = ", ".join(
             f"{kind} {ms:.0f}" for kind, ms in found["longest_ms"].items() if ms > 2
         )

@@ -54,7 +54,7 @@ def phases(racks: Racks) -> list[tuple[str, Callable[[], None]]]:
         until(lambda: racks.are_apart(before))
 
     def added() -> None:
-        tidefs("chunkserver", "add", racks.folder, "--label", "rack=d")
+        tidefs("chunkserver", "add", racks.directory, "--label", "rack=d")
         until(lambda: racks.chunks_on("chunk-7") > 0)
         until(lambda: not any("moved" in note for note in racks.status()["notes"]))
 
@@ -65,7 +65,7 @@ def phases(racks: Racks) -> list[tuple[str, Callable[[], None]]]:
         ("a server is added", added),
         (
             "one is drained",
-            lambda: tidefs("chunkserver", "drain", racks.folder, "chunk-1") and None,
+            lambda: tidefs("chunkserver", "drain", racks.directory, "chunk-1") and None,
         ),
     ]
 
@@ -81,11 +81,11 @@ def main() -> int:
         point.mkdir()
         try:
             racks.build("aabbcc", capacity="2GiB")
-            tidefs("mount", racks.folder, point)
+            tidefs("mount", racks.directory, point)
             measure(racks, point)
         finally:
             tidefs("umount", point, check=False)
-            tidefs("down", racks.folder, "--force", check=False)
+            tidefs("down", racks.directory, "--force", check=False)
     return 0
 
 

@@ -26,8 +26,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
     size_bytes = options.size_mib * MIB
-    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-        program = Path(folder) / "null_fs"
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        program = Path(directory) / "null_fs"
         subprocess.run(["cc", "-O2", "-o", program, HERE / "null_fs.c"], check=True)
         python = (sys.executable, HERE / "data_file_system.py", "POINT", str(size_bytes))
         points = {

@@ -1,10 +1,11 @@
-"""PostgreSQL's own benchmark, pgbench (TPC-B), with the database in each folder.
+"""PostgreSQL's own benchmark, pgbench (TPC-B), with the database in each directory.
 
     python tests/bench/postgresql.py FOLDER... [--seconds 20] [--clients 4] [--rounds 2]
 
 Prints a Markdown table: transactions a second. Each one is on stable storage when it returns. The
-folders take turns, so that a machine whose speed changes disturbs all of them. PostgreSQL does not
-run as root: who is root needs a user ``postgres``, who must be able to write to the folders.
+directories take turns, so that a machine whose speed changes disturbs all of them. PostgreSQL does
+not run as root: who is root needs a user ``postgres``, who must be able to write to the
+directories.
 """
 
 import argparse
@@ -41,10 +42,10 @@ def run(name: str, *arguments: object) -> str:
 
 
 @contextmanager
-def database(folder: Path) -> Iterator[str]:
-    """A new one in a folder; the folder of its socket."""
+def database(directory: Path) -> Iterator[str]:
+    """A new one in a directory; the directory of its socket."""
     with (
-        tempfile.TemporaryDirectory(dir=folder) as below,
+        tempfile.TemporaryDirectory(dir=directory) as below,
         tempfile.TemporaryDirectory(prefix="tidefs-bench.") as sockets,
     ):
         if os.geteuid() == 0:
@@ -71,9 +72,9 @@ def database(folder: Path) -> Iterator[str]:
             run("pg_ctl", "stop", *control, "--mode", "fast")
 
 
-def transactions_per_s(folder: Path, options: argparse.Namespace) -> float:
+def transactions_per_s(directory: Path, options: argparse.Namespace) -> float:
     """By so many clients at once."""
-    with database(folder) as sockets:
+    with database(directory) as sockets:
         length = ("--client", options.clients, "--jobs", 2, "--time", options.seconds)
         told = run("pgbench", "--host", sockets, *length, "postgres")
     found = re.search(r"^tps = ([\d.]+)", told, re.MULTILINE)
@@ -86,15 +87,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("folders", nargs="+", type=Path, metavar="FOLDER")
+    parser.add_argument("directories", nargs="+", type=Path, metavar="DIRECTORY")
     parser.add_argument("--seconds", type=int, default=20)
     parser.add_argument("--clients", type=int, default=4)
     parser.add_argument("--rounds", type=int, default=2)
     options = parser.parse_args()
-    head = " | ".join(str(folder) for folder in options.folders)
-    sys.stdout.write(f"| round | {head} |\n|---|{'---:|' * len(options.folders)}\n")
+    head = " | ".join(str(directory) for directory in options.directories)
+    sys.stdout.write(f"| round | {head} |\n|---|{'---:|' * len(options.directories)}\n")
     for number in range(1, options.rounds + 1):
-        found = [transactions_per_s(folder, options) for folder in options.folders]
+        found = [transactions_per_s(directory, options) for directory in options.directories]
         sys.stdout.write(f"| {number} | {' | '.join(f'{each:,.0f}' for each in found)} |\n")
         sys.stdout.flush()
     return 0

@@ -30,7 +30,7 @@ from tidefs.metaserver.replication.checkpointer import Checkpointer
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.replication.start import start_driver
 from tidefs.metaserver.state.entries import FormatCluster
-from tidefs.metaserver.storage.data_folder import configuration_of
+from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
@@ -53,13 +53,13 @@ def memory_mib() -> str:
     return f"{own} MiB of its own, {mapped} MiB mapped"
 
 
-async def start(folder: str, nursery: trio.Nursery) -> tuple[Driver, Checkpointer, float, int]:
+async def start(directory: str, nursery: trio.Nursery) -> tuple[Driver, Checkpointer, float, int]:
     """A leading driver with its upkeep, the seconds that recovery took, what is to be replayed."""
-    disk = RealDisk(folder)
+    disk = RealDisk(directory)
     ports = Ports(RealClock(), RealRandomness(), disk, RealNetwork())
-    config = MetaserverConfig(cluster=CLUSTER, server=1, data=folder, listen=["unix:unused"])
+    config = MetaserverConfig(cluster=CLUSTER, server=1, data=directory, listen=["unix:unused"])
     began = time.perf_counter()
-    recovered = await recover(disk, LmdbStores(disk, folder, CLUSTER), CLUSTER)
+    recovered = await recover(disk, LmdbStores(disk, directory, CLUSTER), CLUSTER)
     took_s = time.perf_counter() - began
     replayed = recovered.oplog.last_index - recovered.state.totals.applied_index
     founders = configuration_of([config.own_place])
@@ -70,44 +70,44 @@ async def start(folder: str, nursery: trio.Nursery) -> tuple[Driver, Checkpointe
     return driver, upkeep, took_s, replayed
 
 
-async def fill(folder: str, entries: int) -> None:
+async def fill(directory: str, entries: int) -> None:
     """Create files until the log has had so many entries, then say so and wait to be killed."""
     async with trio.open_nursery() as nursery:
-        driver, upkeep, _, _ = await start(folder, nursery)
+        driver, upkeep, _, _ = await start(directory, nursery)
         nursery.start_soon(upkeep.run)
         await driver.perform(FormatCluster(CLUSTER, 1, 0o755, 0, 0))
-        room = trio.Semaphore(IN_FLIGHT)
+        space = trio.Semaphore(IN_FLIGHT)
         parent = 1
         began = time.perf_counter()
 
         def answered(outcome: object, index: int) -> None:
             assert not isinstance(outcome, Exception), outcome
-            room.release()
+            space.release()
 
         for number in range(entries):
             if number % FILES_PER_DIRECTORY == 0:
                 name = b"directory%07d" % number
                 made = await driver.perform(MakeDirectory(1, name, 0o755, 0, 0))
                 parent = made.attributes.inode  # type: ignore[attr-defined]
-            await room.acquire()
+            await space.acquire()
             driver.propose(
                 Create(parent, b"file%07d" % number, Kind.FILE, 0o644, 0, 0, 0, True, False),
                 answered,
             )
         for _ in range(IN_FLIGHT):
-            await room.acquire()
+            await space.acquire()
         took_s = time.perf_counter() - began
         say(f"{entries} entries in {took_s:.1f} s; the process that made them: {memory_mib()}")
         say("full")
         await trio.sleep_forever()
 
 
-async def restart(folder: str) -> None:
+async def restart(directory: str) -> None:
     """Start, and say how long it took."""
     before = memory_mib()
     async with trio.open_nursery() as nursery:
         began, cpu_began = time.perf_counter(), time.process_time()
-        driver, _, recovery_s, replayed = await start(folder, nursery)
+        driver, _, recovery_s, replayed = await start(directory, nursery)
         took_s, cpu_s = time.perf_counter() - began, time.process_time() - cpu_began
         oplog = driver.oplog
         say(
@@ -123,9 +123,9 @@ def run_self(*arguments: str) -> None:
     subprocess.run([sys.executable, __file__, *arguments], check=True)
 
 
-def measure(folder: Path, entries: int) -> None:
+def measure(directory: Path, entries: int) -> None:
     """All of it."""
-    command = [sys.executable, __file__, "--fill", str(folder), "--entries", str(entries)]
+    command = [sys.executable, __file__, "--fill", str(directory), "--entries", str(entries)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         for line in process.stdout:
@@ -134,17 +134,17 @@ def measure(folder: Path, entries: int) -> None:
             say(line.rstrip())
         process.send_signal(signal.SIGKILL)
     say("after kill -9:")
-    run_self("--restart", str(folder))
+    run_self("--restart", str(directory))
     say("after a restart of the machine:")
     for marker in WORKING_COPY_MARKERS:
-        (folder / marker).unlink(missing_ok=True)
-    run_self("--restart", str(folder))
+        (directory / marker).unlink(missing_ok=True)
+    run_self("--restart", str(directory))
     say("the same without any checkpoint (all of the log that is left must not be missing):")
-    if (folder / "log" / f"{1:020d}.log").exists():
-        shutil.rmtree(folder / "checkpoints", ignore_errors=True)
+    if (directory / "log" / f"{1:020d}.log").exists():
+        shutil.rmtree(directory / "checkpoints", ignore_errors=True)
         for marker in WORKING_COPY_MARKERS:
-            (folder / marker).unlink(missing_ok=True)
-        run_self("--restart", str(folder))
+            (directory / marker).unlink(missing_ok=True)
+        run_self("--restart", str(directory))
     else:
         say("the log begins behind a checkpoint: not possible")
 
@@ -152,7 +152,7 @@ def measure(folder: Path, entries: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description="how long a metaserver takes to start")
     parser.add_argument("--entries", type=int, default=500_000)
-    parser.add_argument("--folder", help="where a temporary folder may be made")
+    parser.add_argument("--directory", help="where a temporary folder may be made")
     parser.add_argument("--fill")
     parser.add_argument("--restart")
     arguments = parser.parse_args()
@@ -161,8 +161,8 @@ def main() -> None:
     elif arguments.restart:
         trio.run(restart, arguments.restart)
     else:
-        with tempfile.TemporaryDirectory(dir=arguments.folder) as folder:
-            measure(Path(folder), arguments.entries)
+        with tempfile.TemporaryDirectory(dir=arguments.directory) as directory:
+            measure(Path(directory), arguments.entries)
 
 
 if __name__ == "__main__":

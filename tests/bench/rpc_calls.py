@@ -186,9 +186,9 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2.0)
     seconds = parser.parse_args().seconds
     multiprocessing.set_start_method("spawn")
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         for kind, rpc_address, floor_address in (
-            ("unix", f"unix:{folder}/rpc", f"unix:{folder}/floor"),
+            ("unix", f"unix:{directory}/rpc", f"unix:{directory}/floor"),
             ("tcp", "tcp:127.0.0.1:0", "tcp:127.0.0.1:0"),
         ):
             print(f"{kind:>12}       1 alone   32 (8) at once, calls/s (MiB/s)")  # noqa: T201

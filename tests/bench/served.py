@@ -20,19 +20,19 @@ def served(*command: str | Path) -> Iterator[tuple[Path, int]]:
 
     ``POINT`` among the words stands for the mount point; it is unmounted at the end.
     """
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as folder:
-        words = [folder if word == "POINT" else str(word) for word in command]
+    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as directory:
+        words = [directory if word == "POINT" else str(word) for word in command]
         process = subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
         assert process.stdout is not None
         try:
             if process.stdout.readline().strip() != "ready":
                 raise SystemExit(f"{words} did not mount")
-            mount = mountinfo.mount_at(folder)
+            mount = mountinfo.mount_at(directory)
             assert mount is not None
             set_read_ahead(mount.device, MIB)
-            yield Path(folder), process.pid
+            yield Path(directory), process.pid
         finally:
-            subprocess.run(["umount", "-l", folder], check=False)
+            subprocess.run(["umount", "-l", directory], check=False)
             process.wait(timeout=30)
 
 

@@ -21,7 +21,7 @@ MIB = 1 << 20
 SIZE = 4 * MIB
 AWAY_S = 20
 """Longer than a session lives."""
-PATIENCE_S = 180
+TIMEOUT_S = 180
 TIDEFS = Path(sys.executable).with_name("tidefs")
 SERVER, LAPTOP = "10.77.0.1", "10.77.0.2"
 OWN_HOST_NAME = ("unshare", "-u", "sh", "-c", 'hostname laptop; exec "$@"', "-")
@@ -40,10 +40,10 @@ def run(*command: object) -> str:
 
 
 def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         if time.monotonic() > deadline:
-            sys.exit(f"no progress within {PATIENCE_S} s")
+            sys.exit(f"no progress within {TIMEOUT_S} s")
         time.sleep(0.05)
 
 

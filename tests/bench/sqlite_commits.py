@@ -2,10 +2,10 @@
 
     python tests/bench/sqlite_commits.py FOLDER... [--count 200] [--rounds 5] [--journal wal]
 
-Prints a Markdown table: commits a second in each folder, by journal mode. A transaction with a
+Prints a Markdown table: commits a second in each directory, by journal mode. A transaction with a
 rollback journal takes nine locks, makes, syncs and removes the journal, and syncs the database.
 A write-ahead log grows with each of its first 1,000 pages, and is overwritten from then on. The
-folders take turns, and each figure is the median of the rounds.
+directories take turns, and each figure is the median of the rounds.
 """
 
 import argparse
@@ -20,9 +20,9 @@ JOURNALS = ("delete", "truncate", "wal")
 ROW = "x" * 100
 
 
-def commits_per_s(folder: Path, journal: str, count: int) -> float:
+def commits_per_s(directory: Path, journal: str, count: int) -> float:
     """By one process that has the database open all the time."""
-    with tempfile.TemporaryDirectory(dir=folder) as below:
+    with tempfile.TemporaryDirectory(dir=directory) as below:
         database = sqlite3.connect(Path(below) / "database", isolation_level=None)
         database.execute(f"pragma journal_mode={journal}")
         database.execute("pragma synchronous=full")
@@ -41,16 +41,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("folders", nargs="+", type=Path, metavar="FOLDER")
+    parser.add_argument("directories", nargs="+", type=Path, metavar="DIRECTORY")
     parser.add_argument("--count", type=int, default=200)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--journal", choices=JOURNALS, action="append")
     options = parser.parse_args()
-    head = " | ".join(str(folder) for folder in options.folders)
-    sys.stdout.write(f"| journal | {head} |\n|---|{'---:|' * len(options.folders)}\n")
+    head = " | ".join(str(directory) for directory in options.directories)
+    sys.stdout.write(f"| journal | {head} |\n|---|{'---:|' * len(options.directories)}\n")
     for journal in options.journal or JOURNALS:
         rounds = [
-            [commits_per_s(folder, journal, options.count) for folder in options.folders]
+            [commits_per_s(directory, journal, options.count) for directory in options.directories]
             for _ in range(options.rounds)
         ]
         found = map(statistics.median, zip(*rounds, strict=True))

@@ -2,7 +2,7 @@
 
     python tests/bench/synced_pages.py FOLDER... [--seconds 8]
 
-Prints a Markdown table: fdatasync(2) calls a second in each folder.
+Prints a Markdown table: fdatasync(2) calls a second in each directory.
 """
 
 import argparse
@@ -16,10 +16,10 @@ PAGE_BYTES = 8 << 10
 FILE_BYTES = 16 << 20
 
 
-def syncs_per_s(folder: Path, seconds: float) -> float:
+def syncs_per_s(directory: Path, seconds: float) -> float:
     """By one process. The file is as long as it will be, as that of PostgreSQL is."""
     page = os.urandom(PAGE_BYTES)
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(FILE_BYTES // PAGE_BYTES):
             file.write(page)
         os.fsync(file.fileno())
@@ -36,11 +36,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("folders", nargs="+", type=Path, metavar="FOLDER")
+    parser.add_argument("directories", nargs="+", type=Path, metavar="DIRECTORY")
     parser.add_argument("--seconds", type=float, default=8.0)
     options = parser.parse_args()
-    found = [syncs_per_s(folder, options.seconds) for folder in options.folders]
-    sys.stdout.write(f"| {' | '.join(map(str, options.folders))} |\n")
+    found = [syncs_per_s(directory, options.seconds) for directory in options.directories]
+    sys.stdout.write(f"| {' | '.join(map(str, options.directories))} |\n")
     sys.stdout.write(f"|{'---:|' * len(found)}\n| {' | '.join(f'{one:,.0f}' for one in found)} |\n")
     return 0
 

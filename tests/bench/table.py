@@ -43,7 +43,7 @@ class Sizes:
     files: int = 2000
     small_files: int = 1000
     listed: int = 10000
-    folders: int = 1000
+    directories: int = 1000
     stream_mib: int = 512
     random_ops: int = 4096
     fsyncs: int = 500
@@ -56,7 +56,7 @@ QUICK = Sizes(
     files=200,
     small_files=100,
     listed=1000,
-    folders=100,
+    directories=100,
     stream_mib=32,
     random_ops=256,
     fsyncs=50,
@@ -146,11 +146,11 @@ def in_another_order(paths: list[Path]) -> list[Path]:
     return random.Random(len(paths)).sample(paths, len(paths))
 
 
-# --- the cases: each is given an empty folder and yields figures ----------------------------------
+# --- the cases: each is given an empty directory and yields figures -----------------------------
 
 
-def empty_files(folder: Path, sizes: Sizes) -> Iterator[Figure]:
-    paths = [folder / f"f{number}" for number in range(sizes.files)]
+def empty_files(directory: Path, sizes: Sizes) -> Iterator[Figure]:
+    paths = [directory / f"f{number}" for number in range(sizes.files)]
     settle()
     watch = Stopwatch()
     for path in paths:
@@ -167,17 +167,17 @@ def empty_files(folder: Path, sizes: Sizes) -> Iterator[Figure]:
     for path in paths:
         os.rename(path, f"{path}.renamed")
     yield "rename", "ops/s", watch.rate(len(paths))
-    expect(len(os.listdir(folder)), len(paths), "the names after the renaming")
+    expect(len(os.listdir(directory)), len(paths), "the names after the renaming")
     settle()
     watch = Stopwatch()
     for path in paths:
         os.unlink(f"{path}.renamed")
     yield "unlink_empty", "ops/s", watch.rate(len(paths))
-    expect(os.listdir(folder), [], "the names after the unlinking")
+    expect(os.listdir(directory), [], "the names after the unlinking")
 
 
-def small_files(folder: Path, sizes: Sizes) -> Iterator[Figure]:
-    paths = [folder / f"s{number}" for number in range(sizes.small_files)]
+def small_files(directory: Path, sizes: Sizes) -> Iterator[Figure]:
+    paths = [directory / f"s{number}" for number in range(sizes.small_files)]
     contents = {path: DATA.piece(number, 4 * KIB) for number, path in enumerate(paths)}
     settle()
     watch = Stopwatch()
@@ -197,8 +197,8 @@ def small_files(folder: Path, sizes: Sizes) -> Iterator[Figure]:
     yield "unlink_4k", "ops/s", watch.rate(len(paths))
 
 
-def folders(folder: Path, sizes: Sizes) -> Iterator[Figure]:
-    paths = [folder / f"d{number}" for number in range(sizes.folders)]
+def directories(directory: Path, sizes: Sizes) -> Iterator[Figure]:
+    paths = [directory / f"d{number}" for number in range(sizes.directories)]
     settle()
     for name, work in (("mkdir", os.mkdir), ("rmdir", os.rmdir)):
         watch = Stopwatch()
@@ -207,58 +207,58 @@ def folders(folder: Path, sizes: Sizes) -> Iterator[Figure]:
         yield name, "ops/s", watch.rate(len(paths))
 
 
-def listing(folder: Path, sizes: Sizes) -> Iterator[Figure]:
+def listing(directory: Path, sizes: Sizes) -> Iterator[Figure]:
     for number in range(sizes.listed):
-        os.close(os.open(folder / f"entry{number}", os.O_CREAT | os.O_WRONLY, 0o644))
+        os.close(os.open(directory / f"entry{number}", os.O_CREAT | os.O_WRONLY, 0o644))
     for name in (cold("ls_l_cold", 2), "ls_l_warm"):
         watch = Stopwatch()
-        with os.scandir(folder) as entries:
+        with os.scandir(directory) as entries:
             seen = sum(entry.stat(follow_symlinks=False).st_size == 0 for entry in entries)
         yield name, "entries/s", watch.rate(seen)
         expect(seen, sizes.listed, "the number of entries")
 
 
-def source_tree(folder: Path, sizes: Sizes) -> Iterator[Figure]:
+def source_tree(directory: Path, sizes: Sizes) -> Iterator[Figure]:
     archive = library_archive(sizes)
     settle()
     watch = Stopwatch()
-    run("tar", "-xf", archive, "-C", folder)
+    run("tar", "-xf", archive, "-C", directory)
     yield "untar", "s", watch.seconds()
     for name in (cold("tree_cat_cold", 3), "tree_cat_warm"):
         watch = Stopwatch()
-        total = sum(len(read_whole(path)) for path in folder.rglob("*") if path.is_file())
+        total = sum(len(read_whole(path)) for path in directory.rglob("*") if path.is_file())
         yield name, "s", watch.seconds()
     with tarfile.open(archive) as packed:
         expect(total, sum(member.size for member in packed), "the size of all files")
         for member in packed:
             content = packed.extractfile(member)
             assert content is not None
-            expect(read_whole(folder / member.name), content.read(), member.name)
+            expect(read_whole(directory / member.name), content.read(), member.name)
     if shutil.which("git"):
-        yield from git(folder)
+        yield from git(directory)
     settle()
     watch = Stopwatch()
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     yield "tree_rm", "s", watch.seconds()
 
 
-def git(folder: Path) -> Iterator[Figure]:
+def git(directory: Path) -> Iterator[Figure]:
     me = ["-c", "user.name=bench", "-c", "user.email=bench@localhost"]
     settle()
     watch = Stopwatch()
-    run("git", "-C", folder, "init", "-q")
-    run("git", "-C", folder, "add", ".")
-    run("git", "-C", folder, *me, "commit", "-q", "-m", "all of it")
+    run("git", "-C", directory, "init", "-q")
+    run("git", "-C", directory, "add", ".")
+    run("git", "-C", directory, *me, "commit", "-q", "-m", "all of it")
     yield "git_commit", "s", watch.seconds()
     for name in (cold("git_status_cold", 2), "git_status_warm"):
         watch = Stopwatch()
-        changes = run("git", "-C", folder, "status", "--porcelain")
+        changes = run("git", "-C", directory, "status", "--porcelain")
         yield name, "s", watch.seconds()
         expect(changes, "", "git status")
 
 
-def stream(folder: Path, sizes: Sizes) -> Iterator[Figure]:
-    path = folder / "stream"
+def stream(directory: Path, sizes: Sizes) -> Iterator[Figure]:
+    path = directory / "stream"
     megabytes = sizes.stream_mib * MIB / 1e6
     settle()
     watch = Stopwatch()
@@ -304,32 +304,32 @@ def random_access(path: Path, sizes: Sizes) -> Iterator[Figure]:
         os.close(descriptor)
 
 
-def durable(folder: Path, sizes: Sizes) -> Iterator[Figure]:
+def durable(directory: Path, sizes: Sizes) -> Iterator[Figure]:
     settle()
-    with open(folder / "journal", "xb", buffering=0) as file:
+    with open(directory / "journal", "xb", buffering=0) as file:
         watch = Stopwatch()
         for number in range(sizes.fsyncs):
             file.write(DATA.piece(number, 4 * KIB))
             os.fsync(file.fileno())
         yield "fsync_4k", "ops/s", watch.rate(sizes.fsyncs)
     wanted = b"".join(DATA.piece(number, 4 * KIB) for number in range(sizes.fsyncs))
-    expect(read_whole(folder / "journal"), wanted, "the journal")
+    expect(read_whole(directory / "journal"), wanted, "the journal")
 
 
-def appending(folder: Path, sizes: Sizes) -> Iterator[Figure]:
+def appending(directory: Path, sizes: Sizes) -> Iterator[Figure]:
     settle()
-    with open(folder / "records", "ab", buffering=0) as file:
+    with open(directory / "records", "ab", buffering=0) as file:
         watch = Stopwatch()
         for number in range(sizes.appends):
             file.write(DATA.piece(number, KIB))
         os.fsync(file.fileno())
         yield "append_1k", "records/s", watch.rate(sizes.appends)
     wanted = b"".join(DATA.piece(number, KIB) for number in range(sizes.appends))
-    expect(read_whole(folder / "records"), wanted, "the records")
+    expect(read_whole(directory / "records"), wanted, "the records")
 
 
-def several_at_once(folder: Path, sizes: Sizes) -> Iterator[Figure]:
-    """Processes, each in a folder of its own: create and write 16 KiB, read it back, unlink."""
+def several_at_once(directory: Path, sizes: Sizes) -> Iterator[Figure]:
+    """Processes, each in a directory of its own: create and write 16 KiB, read it back, unlink."""
     settle()
     watch = Stopwatch()
     children = []
@@ -338,7 +338,7 @@ def several_at_once(folder: Path, sizes: Sizes) -> Iterator[Figure]:
         if child == 0:
             status = 1
             try:
-                cycles(folder / f"w{worker}", worker, sizes.cycles)
+                cycles(directory / f"w{worker}", worker, sizes.cycles)
                 status = 0
             finally:
                 os._exit(status)
@@ -348,10 +348,10 @@ def several_at_once(folder: Path, sizes: Sizes) -> Iterator[Figure]:
     expect(outcomes, [0] * sizes.workers, "the outcome of the processes")
 
 
-def cycles(folder: Path, worker: int, count: int) -> None:
-    folder.mkdir()
+def cycles(directory: Path, worker: int, count: int) -> None:
+    directory.mkdir()
     for number in range(count):
-        path, content = folder / f"c{number}", DATA.piece(number * 31 + worker, 16 * KIB)
+        path, content = directory / f"c{number}", DATA.piece(number * 31 + worker, 16 * KIB)
         write_new(path, content)
         expect(read_whole(path), content, str(path))
         path.unlink()
@@ -360,7 +360,7 @@ def cycles(folder: Path, worker: int, count: int) -> None:
 CASES: dict[str, Callable[[Path, Sizes], Iterator[Figure]]] = {
     "files": empty_files,
     "small": small_files,
-    "folders": folders,
+    "folders": directories,
     "listing": listing,
     "tree": source_tree,
     "stream": stream,
@@ -405,11 +405,11 @@ def tell(text: str) -> None:
 
 def measure(top: Path, name: str, sizes: Sizes) -> list[Figure]:
     """One round of one case below ``top``."""
-    folder = Path(tempfile.mkdtemp(prefix=f"bench-{name}-", dir=top))
+    directory = Path(tempfile.mkdtemp(prefix=f"bench-{name}-", dir=top))
     try:
-        return list(CASES[name](folder, sizes))
+        return list(CASES[name](directory, sizes))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def table(label: str, found: dict[str, dict[str, list[float]]], units: dict[str, str]) -> str:
@@ -444,9 +444,9 @@ def arguments() -> argparse.Namespace:
     found.cases = found.only.split(",") if found.only else list(CASES)
     if unknown := set(found.cases) - set(CASES):
         parser.error(f"no such case: {', '.join(sorted(unknown))}")
-    for folder in (found.directory, found.local):
-        if not folder.is_dir():
-            parser.error(f"{folder} is not a folder")
+    for directory in (found.directory, found.local):
+        if not directory.is_dir():
+            parser.error(f"{directory} is not a folder")
     if found.directory.stat().st_dev == found.local.stat().st_dev:
         tell(f"note: {found.directory} and {found.local} are the same file system")
     return found

@@ -12,7 +12,7 @@ TINY = table.Sizes(
     files=3,
     small_files=3,
     listed=3,
-    folders=3,
+    directories=3,
     stream_mib=2,
     random_ops=3,
     fsyncs=3,
@@ -59,7 +59,7 @@ def test_ratios_are_of_speed():
     assert "| late | s | 4 | 2 | 0.500 |" in text
 
 
-def test_a_missing_folder_is_named(tmp_path):
+def test_a_missing_directory_is_named(tmp_path):
     done = subprocess.run(
         [sys.executable, SCRIPT, tmp_path / "none"], capture_output=True, text=True, check=False
     )

@@ -42,9 +42,9 @@ class Laptop:
     """A mount of one cluster over TCP."""
 
     def __init__(self, cluster: Stage, source: str) -> None:
-        self.point = cluster.folder / "laptop"
+        self.point = cluster.directory / "laptop"
         self.point.mkdir()
-        self._identity = f"XDG_CONFIG_HOME={cluster.folder}"
+        self._identity = f"XDG_CONFIG_HOME={cluster.directory}"
         self._mount(source)
         cluster.mounts.append(self.point)
         self._source = source.rpartition("@")[2]

@@ -35,20 +35,20 @@ from stage import CampaignError, compare, local_copy, run, say, stage, unpack, w
 @campaign
 def remount(options: argparse.Namespace) -> None:
     """cp -a of a tree, umount, mount again: the tree is there. Embedded cluster."""
-    folder = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
+    directory = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
     here = local_copy(options.tarball)
-    point = folder / "mnt"
+    point = directory / "mnt"
     point.mkdir()
     try:
-        s.tidefs("mount", folder / "tide", point)
+        s.tidefs("mount", directory / "tide", point)
         run("cp", "-a", here, point)
         compare(here, point / here.name)
         s.tidefs("umount", point)
-        s.tidefs("mount", folder / "tide", point)
+        s.tidefs("mount", directory / "tide", point)
         say(f"{compare(here, point / here.name)} entries are there after a new mount")
     finally:
         subprocess.run([*s.TIDEFS, "umount", str(point)], check=False)
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         shutil.rmtree(here.parent, ignore_errors=True)
 
 
@@ -176,7 +176,9 @@ def _wait_for_entries(point: Path, count: int, unpacking: "subprocess.Popen[byte
     def enough() -> bool:
         if unpacking.poll() is not None:
             raise CampaignError("the unpacking ended before the kill")
-        return sum(len(folders) + len(files) for _, folders, files in os.walk(point)) >= count
+        return (
+            sum(len(directories) + len(files) for _, directories, files in os.walk(point)) >= count
+        )
 
     wait_until(enough, f"{count} entries are unpacked")
 

@@ -64,9 +64,9 @@ def pjdfstest(options: argparse.Namespace) -> None:
 
 
 def _run_suite(checkout: Path, point: Path) -> Total:
-    """In a folder of the mount to which all users get."""
-    for folder in (point.parent, point):
-        folder.chmod(0o755)
+    """In a directory of the mount to which all users get."""
+    for directory in (point.parent, point):
+        directory.chmod(0o755)
     here = point / "pjdfstest"
     here.mkdir()
     scripts = sorted(str(path) for path in (checkout / "tests").glob("*/*.t"))
@@ -115,11 +115,11 @@ def million(options: argparse.Namespace) -> None:
         cluster.check_status()
 
 
-def _fill(folder: Path, entries: int) -> None:
+def _fill(directory: Path, entries: int) -> None:
     """Hard links cost the least; a new file every so often, for a file has so many names."""
-    folder.mkdir()
+    directory.mkdir()
     for at in range(entries):
-        name = folder / f"{at:07}"
+        name = directory / f"{at:07}"
         if at % 10_000 == 0:
             first = name
             os.close(os.open(name, os.O_CREAT | os.O_WRONLY))
@@ -171,9 +171,9 @@ for (my $at = 0; $at < @names - 1; $at += int(@names / 50) + 1) {
 """
 
 
-def _seek(folder: Path) -> None:
+def _seek(directory: Path) -> None:
     done = subprocess.run(
-        ["perl", "-e", SEEK, folder], capture_output=True, text=True, timeout=3600, check=False
+        ["perl", "-e", SEEK, directory], capture_output=True, text=True, timeout=3600, check=False
     )
     if done.returncode:
         raise CampaignError(f"seekdir: {done.stderr}")

@@ -32,13 +32,13 @@ class Database:
         if not found:
             raise CampaignError("PostgreSQL is missing: apt install postgresql")
         self._programs = found[-1]
-        self._sockets = cluster.folder / "sockets"
+        self._sockets = cluster.directory / "sockets"
         self._sockets.mkdir()
         account = pwd.getpwnam(USER)
-        cluster.folder.chmod(0o755)
+        cluster.directory.chmod(0o755)
         (point / "base").mkdir()
-        for folder in (self._sockets, point / "base"):
-            os.chown(folder, account.pw_uid, account.pw_gid)
+        for directory in (self._sockets, point / "base"):
+            os.chown(directory, account.pw_uid, account.pw_gid)
         self._run("initdb", "--data-checksums", "-A", "trust", "-D", self._data)
 
     @property

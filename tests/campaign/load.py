@@ -80,10 +80,10 @@ class Load:
         except (CampaignError, OSError, subprocess.SubprocessError) as error:
             self._complaints.append(f"{name}: {error}")
 
-    def _run(self, name: str, folder: Path, *command: str | Path) -> None:
+    def _run(self, name: str, directory: Path, *command: str | Path) -> None:
         self._running.add(name)
         try:
-            run(*command, cwd=folder)
+            run(*command, cwd=directory)
         finally:
             self._running.discard(name)
 
@@ -91,26 +91,26 @@ class Load:
         return self.point / f"unpacked-{number}"
 
     def _unpack(self, number: int) -> None:
-        folder = self._unpacked(number)
-        folder.mkdir()
-        self._run("tar", folder, "tar", "-xf", self._tarball)
+        directory = self._unpacked(number)
+        directory.mkdir()
+        self._run("tar", directory, "tar", "-xf", self._tarball)
 
     def _fio(self, number: int) -> None:
-        folder = self.point / f"fio-{number}"
-        folder.mkdir()
+        directory = self.point / f"fio-{number}"
+        directory.mkdir()
         self._run(
-            *("fio", folder, "fio", "--name=verify", f"--directory={folder}", "--rw=randrw"),
+            *("fio", directory, "fio", "--name=verify", f"--directory={directory}", "--rw=randrw"),
             *("--bsrange=4k-64k", "--size=64m", "--ioengine=psync", "--verify=crc32c"),
             *("--verify_fatal=1", "--do_verify=1", f"--randseed={number}", "--fallocate=none"),
         )
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
     def _names(self, number: int) -> None:
-        folder = self.point / f"names-{number}"
-        folder.mkdir()
+        directory = self.point / f"names-{number}"
+        directory.mkdir()
         loop = Path(__file__).with_name("names.py")
-        self._run("names", folder.parent, sys.executable, loop, folder, str(NAMES_S))
-        folder.rmdir()
+        self._run("names", directory.parent, sys.executable, loop, directory, str(NAMES_S))
+        directory.rmdir()
 
 
 @contextlib.contextmanager

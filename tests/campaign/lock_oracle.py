@@ -47,9 +47,9 @@ class _Locker:
 @campaign
 def locks(options: argparse.Namespace) -> None:
     """4,000 random locks of three kinds by processes on two mounts, as on a local disk."""
-    with stage(3, 3, metaservers=3) as cluster, tempfile.TemporaryDirectory() as folder:
+    with stage(3, 3, metaservers=3) as cluster, tempfile.TemporaryDirectory() as directory:
         points = [cluster.mount("one"), cluster.mount("two")]
-        local = Path(folder) / "local"
+        local = Path(directory) / "local"
         lockers = [_Locker(points[n % 2] / "locked", local) for n in range(LOCKERS)]
         try:
             refused = _walk(lockers, random.Random(options.seed))

@@ -43,8 +43,8 @@ class World:
     metaservers = ("m1", "m2", "m3")
     clients = ("alone", "along")
 
-    def __init__(self, folder: Path, net: Net) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, net: Net) -> None:
+        self.directory = directory
         self.net = net
         self._processes: list[subprocess.Popen[bytes]] = []
 
@@ -55,7 +55,7 @@ class World:
 
     def point(self, client: str) -> Path:
         """A client's mount point."""
-        return self.folder / client
+        return self.directory / client
 
     def start(self) -> None:
         """Format and start the servers, and mount."""
@@ -79,7 +79,7 @@ class World:
         return self._write(
             name,
             f'cluster = "partition"\nserver = {number}\nhost = "{name}"\nreplicas = 1\n'
-            f'data = "{self.folder}/{name}/data"\n'
+            f'data = "{self.directory}/{name}/data"\n'
             f'listen = ["tcp:{self.net.address(name)}:{PORT}"]\n{members}',
         )
 
@@ -88,19 +88,19 @@ class World:
         return self._write(
             "c1",
             'cluster = "partition"\nserver = 100\nhost = "c1"\n'
-            f'data = "{self.folder}/c1/data"\n'
+            f'data = "{self.directory}/c1/data"\n'
             f'listen = ["tcp:{self.net.address("c1")}:{PORT}"]\n'
             f"metaservers = {json.dumps(addresses)}\n",
         )
 
     def _write(self, name: str, text: str) -> Path:
-        (self.folder / name / "data").mkdir(parents=True)
-        path = self.folder / name / "config.toml"
+        (self.directory / name / "data").mkdir(parents=True)
+        path = self.directory / name / "config.toml"
         path.write_text(text)
         return path
 
     def _start(self, name: str, role: str, config: Path) -> None:
-        with (self.folder / name / "log").open("ab") as log:
+        with (self.directory / name / "log").open("ab") as log:
             command = self.net.inside(name, *TIDEFS, role, "--config", config)
             self._processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
@@ -160,15 +160,15 @@ class Client(threading.Thread):
 @contextlib.contextmanager
 def world() -> Iterator[World]:
     """Everything started; everything removed at the end, whatever happened."""
-    folder = Path(tempfile.mkdtemp(prefix="tidefs-partition."))
+    directory = Path(tempfile.mkdtemp(prefix="tidefs-partition."))
     with Net([*World.metaservers, "c1", *World.clients]) as net:
-        made = World(folder, net)
+        made = World(directory, net)
         try:
             made.start()
             yield made
         finally:
             made.close()
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 @campaign

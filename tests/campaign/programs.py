@@ -187,13 +187,13 @@ def fio_engines(options: argparse.Namespace) -> None:
 
 
 def _fio(point: Path, engine: str, direct: int, seed: int) -> None:
-    folder = point / f"{engine}-{direct}"
-    folder.mkdir()
+    directory = point / f"{engine}-{direct}"
+    directory.mkdir()
     run(
-        *("fio", "--name=verify", f"--directory={folder}", "--rw=randrw", "--size=64m"),
+        *("fio", "--name=verify", f"--directory={directory}", "--rw=randrw", "--size=64m"),
         *("--bsrange=4k-256k", "--blockalign=4k", f"--ioengine={engine}", f"--direct={direct}"),
         *("--iodepth=8", "--numjobs=4", "--verify=crc32c", "--verify_fatal=1", "--do_verify=1"),
         *(f"--randseed={seed}", "--fallocate=posix", "--group_reporting"),
-        cwd=folder,
+        cwd=directory,
     )
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)

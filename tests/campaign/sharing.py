@@ -122,8 +122,8 @@ def shared_git(options: argparse.Namespace) -> None:
         cluster.check_status()
 
 
-def _git(folder: Path, *words: str | Path) -> str:
-    return run(*GIT, *words, cwd=folder)
+def _git(directory: Path, *words: str | Path) -> str:
+    return run(*GIT, *words, cwd=directory)
 
 
 def _commit_in_turn(trees: list[Path], stale_s: float) -> None:

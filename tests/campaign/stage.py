@@ -57,14 +57,14 @@ def tidefs(*arguments: str | Path) -> str:
 
 
 class Stage:
-    """A cluster below ``folder``, and the mounts made here."""
+    """A cluster below ``directory``, and the mounts made here."""
 
     mode = ""
     """Of mounts that ask for none; empty: the default."""
 
-    def __init__(self, folder: Path, chunkservers: int, replicas: int, metaservers: int) -> None:
-        self.folder = folder
-        self.cluster = folder / "cluster"
+    def __init__(self, directory: Path, chunkservers: int, replicas: int, metaservers: int) -> None:
+        self.directory = directory
+        self.cluster = directory / "cluster"
         self.chunkservers = chunkservers
         self.replicas = replicas
         self.metaservers = metaservers
@@ -87,7 +87,7 @@ class Stage:
         """Mount the cluster, in the mode of this run if no other is asked for; the mount point."""
         if self.mode and "--mode" not in options:
             options = ("--mode", self.mode, *options)
-        point = self.folder / name
+        point = self.directory / name
         with contextlib.suppress(FileExistsError):
             point.mkdir()
         tidefs("mount", self.cluster, point, *options)
@@ -211,16 +211,16 @@ def _pause() -> None:
 def stage(
     chunkservers: int, replicas: int, *, metaservers: int = 1, keep: bool = False
 ) -> Iterator[Stage]:
-    """A running cluster in a temporary folder; removed at the end, whatever happened."""
-    folder = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
-    made = Stage(folder, chunkservers, replicas, metaservers)
+    """A running cluster in a temporary directory; removed at the end, whatever happened."""
+    directory = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
+    made = Stage(directory, chunkservers, replicas, metaservers)
     try:
         made.up()
         yield made
     finally:
         made.close()
         if not keep:
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def unpack(tarball: Path, into: Path) -> Path:
@@ -230,7 +230,7 @@ def unpack(tarball: Path, into: Path) -> Path:
 
 
 def top_of(tarball: Path) -> str:
-    """The one folder that everything in a source distribution is in."""
+    """The one directory that everything in a source distribution is in."""
     with tarfile.open(tarball) as archive:
         return archive.getnames()[0].split("/")[0]
 
@@ -243,10 +243,10 @@ def local_copy(tarball: Path) -> Path:
 def manifest(top: Path, leave_out: frozenset[str] = frozenset()) -> dict[str, tuple[object, ...]]:
     """Each path below ``top`` with kind, mode, owner, time, link count, and content or target."""
     found: dict[str, tuple[object, ...]] = {}
-    for folder, folders, files in os.walk(top):
-        folders[:] = sorted(name for name in folders if name not in leave_out)
-        for name in sorted(folders + files):
-            path = os.path.join(folder, name)
+    for directory, directories, files in os.walk(top):
+        directories[:] = sorted(name for name in directories if name not in leave_out)
+        for name in sorted(directories + files):
+            path = os.path.join(directory, name)
             seen = os.lstat(path)
             content: object = None
             if stat.S_ISREG(seen.st_mode):

@@ -47,11 +47,11 @@ class Server:
     def __init__(self, house: "House", number: int) -> None:
         self.house = house
         self.server = 0x100 + number
-        self.folder = house.folder / f"chunk-{number}"
-        self.folder.mkdir(exist_ok=True)
-        self.address = f"unix:{house.folder}/{number}.sock"
+        self.directory = house.directory / f"chunk-{number}"
+        self.directory.mkdir(exist_ok=True)
+        self.address = f"unix:{house.directory}/{number}.sock"
         self.place = ServerPlace(self.server, "here", [self.address])
-        self.disk = RealDisk(str(self.folder))
+        self.disk = RealDisk(str(self.directory))
         self.capacity: int | None = None
         self.scrub = 0
         self.disks: tuple[str, ...] = ()
@@ -66,7 +66,7 @@ class Server:
         config = ChunkserverConfig(
             cluster=CLUSTER,
             server=self.server,
-            data=str(self.folder),
+            data=str(self.directory),
             listen=[self.address],
             metaservers=self.house.metaservers,
             host="here",
@@ -74,7 +74,7 @@ class Server:
             journal_segment=Size(5 * MIB),
             scrub=Size(self.scrub),
             disks=self.disks,
-            disk_table=f"{self.folder}.disks",
+            disk_table=f"{self.directory}.disks",
         )
         ports = Ports(PatientClock(), RealRandomness(), self.disk, self.network)
         self.stopping, self.ended = trio.Event(), trio.Event()
@@ -176,12 +176,14 @@ class Metaserver:
 class House:
     """A metaserver and some chunkservers."""
 
-    def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, nursery: trio.Nursery) -> None:
+        self.directory = directory
         self.nursery = nursery
         self.metaserver = Metaserver(self)
-        self.metaservers = [f"unix:{folder}/meta.sock"]
-        self.ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(folder)), RealNetwork())
+        self.metaservers = [f"unix:{directory}/meta.sock"]
+        self.ports = Ports(
+            PatientClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork()
+        )
         self.servers: list[Server] = []
         self.listeners: list[Listener] = []
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.chunkserver.storage.store import Settings, Store, make_folders, run_inline
+from tidefs.chunkserver.storage.store import Settings, Store, make_directories, run_inline
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -27,7 +27,7 @@ class Bench:
         self.run_blocking = run_inline
 
     async def format(self) -> None:
-        await make_folders(self.disk, self.settings)
+        await make_directories(self.disk, self.settings)
 
     @asynccontextmanager
     async def store(self, end: str = "stop"):

@@ -20,7 +20,7 @@ CONTENT = b"".join(bytes([number + 1]) * BLOCK_BYTES for number in range(BLOCKS)
 
 def flip(server, offset, handle=CHUNK):
     """One bit of a chunk file, at an offset in the chunk."""
-    path = server.folder / f"chunks/{handle % 256:02x}/{handle:016x}"
+    path = server.directory / f"chunks/{handle % 256:02x}/{handle:016x}"
     with path.open("r+b") as file:
         file.seek(BLOCK_BYTES + offset)
         byte = file.read(1)[0]

@@ -49,7 +49,7 @@ async def test_an_order_right_behind_the_registration_waits_until_the_term_is_ke
         await house.add()
         await news.wait()
         assert outcomes == [Done()]
-        assert (house.servers[0].folder / "term").read_text() == f"{TERM}\n"
+        assert (house.servers[0].directory / "term").read_text() == f"{TERM}\n"
 
 
 async def test_after_a_restart_no_leader_of_an_earlier_term_is_believed(open_house, caplog):
@@ -101,7 +101,7 @@ async def test_the_leader_before_gives_no_orders_any_more(open_house, tools):
     async with open_house(0) as house:
         before, heir = house.metaserver, tools.Metaserver(house)
         heir.server, heir.leads = 2, False
-        house.metaservers.append(f"unix:{house.folder}/heir.sock")
+        house.metaservers.append(f"unix:{house.directory}/heir.sock")
         await house.listen(heir, house.metaservers[-1])
         await house.add()
         (server,) = house.servers

@@ -33,11 +33,11 @@ async def test_it_finds_the_one_that_leads(open_house):
             asked.set()
             raise TideError(Code.NOT_LEADER, "ask another one")
 
-        address = f"unix:{house.folder}/follower.sock"
+        address = f"unix:{house.directory}/follower.sock"
         listener = await house.ports.network.listen(address)
         identity = Identity("test", METASERVER, 2)
         house.nursery.start_soon(serve, house.ports, listener, identity, follower, house.nursery)
-        house.metaservers = [f"unix:{house.folder}/nobody.sock", address, *house.metaservers]
+        house.metaservers = [f"unix:{house.directory}/nobody.sock", address, *house.metaservers]
         await house.add()
         await asked.wait()
         await house.metaserver.until(lambda: house.metaserver.complete)
@@ -50,7 +50,7 @@ async def test_damage_is_reported_once_it_is_met(open_house):
         client = await house.client(server)
         await client.call(WriteChunk(7, 1, 0, True, 0, []), payload=[b"x" * 100_000])
         await client.call(SyncChunk(7, 1))
-        path = server.folder / "chunks/07/0000000000000007"
+        path = server.directory / "chunks/07/0000000000000007"
         with path.open("r+b") as file:
             file.seek(65_536 + 10)
             file.write(b"y")

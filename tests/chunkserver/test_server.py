@@ -25,35 +25,35 @@ from tidefs.tests.patient_clock import PatientClock
 class Process:
     """A configuration, and the process that runs on it."""
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.values = {
             "cluster": "test",
             "server": 9,
             "host": "here",
-            "data": str(folder / "data"),
-            "listen": [f"unix:{folder}/sock", "tcp:127.0.0.1:0"],
-            "metaservers": [f"unix:{folder}/nobody"],
-            "ready_file": str(folder / "ready"),
+            "data": str(directory / "data"),
+            "listen": [f"unix:{directory}/sock", "tcp:127.0.0.1:0"],
+            "metaservers": [f"unix:{directory}/nobody"],
+            "ready_file": str(directory / "ready"),
         }
         self.process = None
 
     def spawn(self):
-        config = self.folder / "config.toml"
+        config = self.directory / "config.toml"
         config.write_text(
             "\n".join(f"{key} = {json.dumps(value)}" for key, value in self.values.items())
         )
-        (self.folder / "ready").unlink(missing_ok=True)
+        (self.directory / "ready").unlink(missing_ok=True)
         command = [sys.executable, "-P", "-m", "tidefs.deploy", "chunkserver", "--config", config]
         self.process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
         return self.process
 
     async def start(self):
         process = self.spawn()
-        while not (self.folder / "ready").exists():
+        while not (self.directory / "ready").exists():
             assert process.poll() is None, process.stderr.read()
             await trio.sleep(0.01)
-        return json.loads((self.folder / "ready").read_text())
+        return json.loads((self.directory / "ready").read_text())
 
     def end(self, number):
         self.process.send_signal(number)
@@ -76,7 +76,7 @@ def chunkserver(tmp_path):
 
 async def exchange(chunkserver, request, payload=()):
     ports = Ports(
-        PatientClock(), RealRandomness(), RealDisk(str(chunkserver.folder)), RealNetwork()
+        PatientClock(), RealRandomness(), RealDisk(str(chunkserver.directory)), RealNetwork()
     )
     async with trio.open_nursery() as nursery:
         hello = Identity("test", CLIENT, 0).hello()
@@ -110,7 +110,7 @@ async def test_a_kill_leaves_everything_that_was_written(chunkserver):
     assert "chunks that were in use when the server ended: 1" in told
 
 
-async def test_two_on_one_folder(chunkserver, tmp_path):
+async def test_two_on_one_directory(chunkserver, tmp_path):
     await chunkserver.start()
     second = Process(tmp_path)
     code, told = await trio.to_thread.run_sync(second.refuses)
@@ -147,11 +147,11 @@ def test_a_configuration_with_a_mistake(chunkserver, key, value, words):
     assert code == Exit.CONFIG
     assert "config.toml" in told
     assert words in told
-    assert not (chunkserver.folder / "data").exists()
+    assert not (chunkserver.directory / "data").exists()
 
 
-def test_a_folder_that_holds_something_else(chunkserver):
-    data = chunkserver.folder / "data"
+def test_a_directory_that_holds_something_else(chunkserver):
+    data = chunkserver.directory / "data"
     data.mkdir()
     (data / "thesis.tex").touch()
     code, told = chunkserver.refuses()
@@ -160,7 +160,7 @@ def test_a_folder_that_holds_something_else(chunkserver):
     assert sorted(path.name for path in data.iterdir()) == ["lock", "thesis.tex"]
 
 
-async def test_a_folder_of_another_server(chunkserver):
+async def test_a_directory_of_another_server(chunkserver):
     await chunkserver.start()
     chunkserver.end(signal.SIGTERM)
     chunkserver.values["server"] = 10
@@ -169,10 +169,10 @@ async def test_a_folder_of_another_server(chunkserver):
     assert "belongs to server 0000000000000009 (decimal 9), not 000000000000000a" in told
 
 
-async def test_a_folder_without_its_journal(chunkserver):
+async def test_a_directory_without_its_journal(chunkserver):
     await chunkserver.start()
     chunkserver.end(signal.SIGTERM)
-    for path in (chunkserver.folder / "data/journal").iterdir():
+    for path in (chunkserver.directory / "data/journal").iterdir():
         path.unlink()
     code, told = await trio.to_thread.run_sync(chunkserver.refuses)
     assert code == Exit.FOREIGN

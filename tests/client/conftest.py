@@ -23,9 +23,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINERS_BYTES, KIB
 from tidefs.fs.messages import locks, meta, names
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.modlog import MAKING, Reintegrate
-from tidefs.fs.messages.places import ChunkPlace, ServerPlace
-from tidefs.fs.messages.promises import (
+from tidefs.fs.messages.leases import (
     Claim,
     Claimed,
     ClaimFree,
@@ -34,6 +32,8 @@ from tidefs.fs.messages.promises import (
     GetContents,
     Nodes,
 )
+from tidefs.fs.messages.modlog import MAKING, Reintegrate
+from tidefs.fs.messages.places import ChunkPlace, ServerPlace
 from tidefs.fs.messages.volumes import ListVolumes, Volumes
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set
@@ -92,7 +92,7 @@ class FakeCluster:
         self.sessions = 0
         self.metas = {}  # session -> FakeMeta
         self.contested = Counter()  # inodes of which promises are being recalled
-        self.promises = {}  # inode -> {FakeMeta: whether it has it alone}
+        self.leases = {}  # inode -> {FakeMeta: whether it has it alone}
         self.clock_ns = START_NS
         self.apply(RaiseVersion(NEWEST))
         self.apply(FormatCluster("test", 1, 0o755, 0, 0))
@@ -207,10 +207,10 @@ def needs_session(request):
 
 
 class FakeMeta:
-    """MetaServers of one mount. ``promised``: it is promised what it is told."""
+    """MetaServers of one mount. ``leased``: it is promised what it is told."""
 
-    def __init__(self, cluster, *, promised=False):
-        self.promised = promised
+    def __init__(self, cluster, *, leased=False):
+        self.leased = leased
         self.contested = 0  # so many replies promise nothing, as if somebody changed it just then
         self.counters = Counters()
         self.cluster = cluster
@@ -303,7 +303,7 @@ class FakeMeta:
         if isinstance(request, Reintegrate):
             for made in request.changes:
                 if isinstance(made.request, MAKING):
-                    cluster.promises.setdefault(made.inode, {})[self] = True
+                    cluster.leases.setdefault(made.inode, {})[self] = True
         if isinstance(request, Claim):
             inodes = (request.inode,)
         for_all = changes or isinstance(request, Claim)
@@ -315,17 +315,17 @@ class FakeMeta:
         self.check_unhindered(request, reply)
         if not changes and await self.recall_others(reply_set(reply), alone=True):
             reply, content = self.answer(request, b"".join(payload))
-        if self.promised and not changes and reply_set(reply):
-            reply = self.promise(request, reply)
+        if self.leased and not changes and reply_set(reply):
+            reply = self.lease(request, reply)
         # With promises the order of replies and recalls counts: this stands for one connection.
-        if self.promised:
+        if self.leased:
             await trio.lowlevel.checkpoint()
         else:
             await weather.delay()
         return reply, memoryview(content)
 
     def check_unhindered(self, request, reply):
-        held = [self.cluster.promises.get(inode, {}).items() for inode in reply_set(reply)]
+        held = [self.cluster.leases.get(inode, {}).items() for inode in reply_set(reply)]
         is_held = any(alone and other is not self for each in held for other, alone in each)
         if is_held and getattr(request, "unhindered", False):
             raise TideError(Code.WOULD_BLOCK, "held")
@@ -334,23 +334,23 @@ class FakeMeta:
         """``alone``: from who has it alone, only. Whether anybody had."""
         recalled = False
         for inode in inodes:
-            for other, has_alone in list(self.cluster.promises.get(inode, {}).items()):
+            for other, has_alone in list(self.cluster.leases.get(inode, {}).items()):
                 if other is not self and (has_alone or not alone):
                     await settled(other.events.recalled([inode]))
-                    self.cluster.promises[inode].pop(other, None)
+                    self.cluster.leases[inode].pop(other, None)
                     recalled = True
         return recalled
 
-    def promise(self, request, reply):
+    def lease(self, request, reply):
         if self.contested or any(inode in self.cluster.contested for inode in reply_set(reply)):
             self.contested = max(0, self.contested - 1)
             return reply
         for inode in reply_set(reply):
-            alone = isinstance(request, Claim | ClaimFree) or self.cluster.promises.get(
+            alone = isinstance(request, Claim | ClaimFree) or self.cluster.leases.get(
                 inode, {}
             ).get(self)
-            self.cluster.promises.setdefault(inode, {})[self] = bool(alone)
-        return replace(reply, promised=True)
+            self.cluster.leases.setdefault(inode, {})[self] = bool(alone)
+        return replace(reply, leased=True)
 
     def _space(self, inode, was_refused):
         volume = self.cluster.state.volume_of(inode)
@@ -403,8 +403,8 @@ class FakeMeta:
 
     def free(self, inodes, _scoped):
         """Those that nobody else is promised."""
-        promises, state = self.cluster.promises, self.cluster.state
-        found = [one for one in inodes if not promises.get(one, {}).keys() - {self}]
+        leases, state = self.cluster.leases, self.cluster.state
+        found = [one for one in inodes if not leases.get(one, {}).keys() - {self}]
         return self.confirmed([one for one in found if not state.is_limited(one)])
 
     def content(self, request):
@@ -417,10 +417,10 @@ class FakeMeta:
 
     def contents(self, request):
         """Of files that nobody else has alone."""
-        promises, state = self.cluster.promises, self.cluster.state
+        leases, state = self.cluster.leases, self.cluster.state
         found, payload = Contents([], []), b""
         for inode in request.inodes:
-            others = promises.get(inode, {})
+            others = leases.get(inode, {})
             if not any(alone for who, alone in others.items() if who is not self):
                 attributes, inline = state.content(inode)
                 if inline is not None:
@@ -484,7 +484,7 @@ class FakeMeta:
 class Kernel:
     """Notes what it is told to forget."""
 
-    promises = None
+    leases = None
     reads_files = False
 
     def __init__(self):
@@ -535,7 +535,7 @@ class Mount:
         """``write_back``: changes may be made here first, which most tests do not expect."""
         options["write_back"] = write_back
         self.cluster = cluster
-        self.meta = FakeMeta(cluster, promised=MODES[mode].promises)
+        self.meta = FakeMeta(cluster, leased=MODES[mode].leases)
         self.chunks = FakeChunks(cluster)
         environment = Environment(
             self.meta, self.chunks, TrioClock(), MODES[mode], nursery, **options

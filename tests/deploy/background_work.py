@@ -27,9 +27,9 @@ class Repeated(threading.Thread):
         self.join()
 
 
-def unpacking(folder, point):
+def unpacking(directory, point):
     """An archive is unpacked and compared with what comes out."""
-    archive = folder / "source.tar"
+    archive = directory / "source.tar"
     packed = ["docs", "fs", "metaserver"]
     subprocess.run(
         ["tar", "-cf", archive, "--exclude=__pycache__", "-C", ROOT, *packed], check=True

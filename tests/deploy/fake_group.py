@@ -42,7 +42,7 @@ class FakeMember:
     def __init__(self, group: "FakeGroup", server: int) -> None:
         self.group = group
         self.server = server
-        self.address = f"unix:{group.folder}/{server:x}.sock"
+        self.address = f"unix:{group.directory}/{server:x}.sock"
         self.applied = 100
         self.match = 100
         self.digest = 7
@@ -134,8 +134,8 @@ class FakeMember:
 class FakeGroup:
     """Members 1, 2, ... of which the first leads; ``with`` it they answer."""
 
-    def __init__(self, folder: Path, size: int, joining: int = 0) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, size: int, joining: int = 0) -> None:
+        self.directory = directory
         self.members: list[FakeMember] = []
         self.members = [FakeMember(self, number) for number in range(1, size + joining + 1)]
         self.voters = [one.server for one in self.members[:size]]

@@ -9,12 +9,12 @@ from tidefs.tests.conftest import TIDEFS
 class Machine:
     """One namespace, with a host name of its own: else its programs would use Unix sockets."""
 
-    def __init__(self, net, name, folder):
+    def __init__(self, net, name, directory):
         self.net = net
         self.name = name
-        self.folder = folder / name
-        self.folder.mkdir()
-        self.home = self.folder
+        self.directory = directory / name
+        self.directory.mkdir()
+        self.home = self.directory
 
     def _command(self, words):
         named = ["unshare", "--uts", "sh", "-c", f'hostname {self.name}; exec "$@"', "sh"]

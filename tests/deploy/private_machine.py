@@ -27,11 +27,11 @@ FIRST = """if True:
 
 
 class Machine:
-    """``folder`` belongs to USER, and is of this test alone."""
+    """``directory`` belongs to USER, and is of this test alone."""
 
     def __init__(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
-        os.chown(self.folder, USER.pw_uid, USER.pw_gid)
+        self.directory = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
+        os.chown(self.directory, USER.pw_uid, USER.pw_gid)
         namespaces = ["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child"]
         self._holder = subprocess.Popen(
             ["unshare", *namespaces, "--mount-proc", sys.executable, "-c", FIRST],
@@ -52,7 +52,7 @@ class Machine:
         """All processes in there are killed, and with them go the mounts."""
         self._holder.kill()
         self._holder.communicate()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def root(self, *words, check=True, **options):
         """Run a command as root; with ``check`` it must succeed."""
@@ -64,14 +64,14 @@ class Machine:
         return self._run(identity, words, check, **options)
 
     def _run(self, identity, words, check, **options):
-        into = ["nsenter", "--target", self._first, "--mount", "--pid", f"--wd={self.folder}"]
+        into = ["nsenter", "--target", self._first, "--mount", "--pid", f"--wd={self.directory}"]
         done = subprocess.run(
             [*into, *identity, "--", *map(str, words)],
             capture_output=True,
             text=True,
             timeout=COMMAND_TIMEOUT_S,
             check=False,
-            env={**os.environ, "LC_ALL": "C.UTF-8", "XDG_RUNTIME_DIR": f"{self.folder}/run"},
+            env={**os.environ, "LC_ALL": "C.UTF-8", "XDG_RUNTIME_DIR": f"{self.directory}/run"},
             **options,
         )
         said = done.stdout + done.stderr
@@ -91,12 +91,12 @@ class Machine:
         self.root("mount", "--bind", "/mnt/sbin", os.path.realpath("/sbin"))
         self.root("touch", "/mnt/fstab")
         self.root("mount", "--bind", "/mnt/fstab", "/etc/fstab")
-        self.root("rm", "-rf", self.folder / "run")
-        self.root("install", "-d", "-m", "700", "-o", USER.pw_uid, self.folder / "run")
+        self.root("rm", "-rf", self.directory / "run")
+        self.root("install", "-d", "-m", "700", "-o", USER.pw_uid, self.directory / "run")
         self._open_the_way({TREE, Path(sys.prefix), Path(sys.base_prefix)})
 
     def _open_the_way(self, paths):
-        """Let the user reach folders that lie in closed ones, such as root's home."""
+        """Let the user reach directories that lie in closed ones, such as root's home."""
         blocked = {path: closed for path in paths if (closed := _closed_above(path))}
         for number, path in enumerate(blocked):
             self.root("mkdir", f"/mnt/{number}")
@@ -128,8 +128,8 @@ class Machine:
 
 
 def _closed_above(path):
-    """The topmost folder above ``path`` that others may not pass."""
-    for folder in reversed(path.parents):
-        if not folder.stat().st_mode & 0o001:
-            return folder
+    """The topmost directory above ``path`` that others may not pass."""
+    for directory in reversed(path.parents):
+        if not directory.stat().st_mode & 0o001:
+            return directory
     return None

@@ -17,31 +17,31 @@ ENDS_MS = 10_000
 
 
 class Racks:
-    """The chunkservers of a cluster in a folder; ``command`` runs ``tidefs``."""
+    """The chunkservers of a cluster in a directory; ``command`` runs ``tidefs``."""
 
-    def __init__(self, folder: Path, command) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, command) -> None:
+        self.directory = directory
         self._command = command
 
     def build(self, racks: Sequence[str], metaservers: int = 1, **settings: str) -> None:
         """Make the cluster, with a chunkserver in each of these. ``settings``: of chunkservers."""
         shape = ["--metaservers", metaservers, "--chunkservers", len(racks), "--replicas", 3]
-        self._command("up", self.folder, *shape)
-        self._command("down", self.folder)
-        file = read(self.folder)
+        self._command("up", self.directory, *shape)
+        self._command("down", self.directory)
+        file = read(self.directory)
         for member, rack in zip(file.of(CHUNKSERVER), racks, strict=True):
             member.labels.append(f"rack={rack}")
         file.chunkserver.update(settings)
-        write(self.folder, file)
-        self._command("up", self.folder)
+        write(self.directory, file)
+        self._command("up", self.directory)
 
     def of_members(self) -> dict[str, str]:
         """The rack of each chunkserver, by name."""
-        return {one.name: one.labels[0] for one in read(self.folder).of(CHUNKSERVER)}
+        return {one.name: one.labels[0] for one in read(self.directory).of(CHUNKSERVER)}
 
     def switch_off(self, rack: str) -> None:
         """kill -9 all servers of a rack at the same time."""
-        running = open_cluster(self.folder).running()
+        running = open_cluster(self.directory).running()
         pids = [
             running[name] for name, label in self.of_members().items() if label == f"rack={rack}"
         ]
@@ -52,13 +52,13 @@ class Racks:
 
     def switch_on(self) -> None:
         """Start what does not run."""
-        self._command("up", self.folder)
+        self._command("up", self.directory)
 
     def copies(self) -> dict[str, list[str]]:
         """For each chunk the racks of its copies, from the disks."""
         found = defaultdict(list)
         for name, label in self.of_members().items():
-            for path in (self.folder / name / "data" / "chunks").glob("*/*"):
+            for path in (self.directory / name / "data" / "chunks").glob("*/*"):
                 found[path.name].append(label)
         return found
 
@@ -69,7 +69,7 @@ class Racks:
 
     def status(self) -> dict[str, object]:
         """``tidefs status --json``."""
-        return json.loads(self._command("status", self.folder, "--json", check=False).stdout)
+        return json.loads(self._command("status", self.directory, "--json", check=False).stdout)
 
     def are_apart(self, only: set[str] | None = None) -> bool:
         """Whether each chunk has three copies, each in another rack, and nothing is wrong."""
@@ -84,6 +84,8 @@ class Racks:
     def chunks_on(self, name: str) -> int:
         """How many chunks a server has."""
         with contextlib.suppress(StopIteration):
-            listed = json.loads(self._command("chunkserver", "list", self.folder, "--json").stdout)
+            listed = json.loads(
+                self._command("chunkserver", "list", self.directory, "--json").stdout
+            )
             return next(one["chunks"] for one in listed["chunkservers"] if one["name"] == name)
         return 0

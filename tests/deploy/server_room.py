@@ -74,10 +74,10 @@ def _succeeds(*command):
 class Server(Machine):
     """A machine with two disks. Its servers run under `tidefs up --foreground`."""
 
-    def __init__(self, net, name, folder):
-        super().__init__(net, name, folder)
+    def __init__(self, net, name, directory):
+        super().__init__(net, name, directory)
         self.address = net.address(name)
-        self.disks = [Disk(self.folder / "system"), Disk(self.folder / "data")]
+        self.disks = [Disk(self.directory / "system"), Disk(self.directory / "data")]
         self.directory = self.disks[0].point / "cluster"
         self.home = self.disks[0].point
         self._supervisor = None
@@ -90,7 +90,7 @@ class Server(Machine):
 
     def supervise(self):
         """Start the service, as systemd would."""
-        with (self.folder / "supervisor.log").open("ab") as log:
+        with (self.directory / "supervisor.log").open("ab") as log:
             self._supervisor = self.start(
                 "up", self.directory, "--foreground", "--no-create", output=log
             )

@@ -22,14 +22,17 @@ def machines(tmp_path, stage):
     with Net(["server", "laptop"]) as net:
         server, laptop = (Machine(net, name, stage) for name in ("server", "laptop"))
         yield server, laptop
-        for point in (laptop.folder / "files", server.folder / "files"):
+        for point in (laptop.directory / "files", server.directory / "files"):
             subprocess.run([*TIDEFS, "umount", point], capture_output=True, check=False)
-        server.tidefs("down", server.folder / "cluster", "--force", check=False)
+        server.tidefs("down", server.directory / "cluster", "--force", check=False)
 
 
 def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     server, laptop = machines
-    cluster, here, there = server.folder / "cluster", *(one.folder / "files" for one in machines)
+    cluster, here, there = (
+        server.directory / "cluster",
+        *(one.directory / "files" for one in machines),
+    )
     here.mkdir()
     there.mkdir()
     server.tidefs("up", cluster, "--metaservers", 3, "--chunkservers", 2, "--replicas", 2)

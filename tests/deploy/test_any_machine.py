@@ -24,7 +24,7 @@ class Host(Machine):
 
     @property
     def directory(self):
-        return self.folder / "tide"
+        return self.directory / "tide"
 
     def run(self, line, *more, check=True):
         words = [self.directory if word == "DIR" else word for word in line.split()]
@@ -36,8 +36,8 @@ class Host(Machine):
 
     def lose_disks(self):
         self.run("down DIR --force")
-        shutil.rmtree(self.folder)
-        self.folder.mkdir()
+        shutil.rmtree(self.directory)
+        self.directory.mkdir()
 
     def renumber(self, new):
         run(*self.net.inside(self.name, "ip", "address", "flush", "dev", "eth0"))
@@ -58,7 +58,7 @@ class Host(Machine):
         )
 
     def use(self, source, work):
-        point = self.folder / "files"
+        point = self.directory / "files"
         point.mkdir(exist_ok=True)
         self.run(f"mount {source}", point)
         try:
@@ -73,7 +73,7 @@ class Host(Machine):
 @contextmanager
 def another_cluster(host, address):
     """The metaserver of another cluster listens at an address of this host."""
-    other = host.folder / "other"
+    other = host.directory / "other"
     host.run(f"up {other} --chunkservers 1 --address {address.partition(':')[0]}")
     host.run(f"down {other}")
     file = other / "cluster.toml"
@@ -98,8 +98,8 @@ def hosts(stage):
         made = [Host(net, name, stage) for name in NAMES]
         yield made
         for host in made:
-            if (host.folder / "files").is_mount():
-                subprocess.run([*TIDEFS, "umount", host.folder / "files"], check=False)
+            if (host.directory / "files").is_mount():
+                subprocess.run([*TIDEFS, "umount", host.directory / "files"], check=False)
             if host.directory.exists():
                 host.run("down DIR --force", check=False)
 

@@ -13,7 +13,7 @@ from tidefs.deploy.admin.sources import parse_directory, parse_source
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands import mount_helper
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.fs.errors import TideError
 from tidefs.fs.process.config import parse
@@ -69,12 +69,12 @@ def test_whitespace_in_addresses_and_tokens_is_ignored():
     "text", ["tide", "my files", "tide.data", "v1.2", "./10.0.0.1", "/srv/a:1", "x/a@b", "../a,b"]
 )
 def test_ordinary_and_explicit_paths_are_directories(text):
-    assert parse_source(text).folder == parse_directory(text) == Path(text)
+    assert parse_source(text).directory == parse_directory(text) == Path(text)
 
 
 def test_an_existing_cluster_keeps_its_odd_name(here):
-    open_or_create(make_folder(here / "10.0.0.1"), EMBEDDED)
-    assert parse_source("10.0.0.1").folder == parse_directory("10.0.0.1") == Path("10.0.0.1")
+    open_or_create(make_directory(here / "10.0.0.1"), EMBEDDED)
+    assert parse_source("10.0.0.1").directory == parse_directory("10.0.0.1") == Path("10.0.0.1")
 
 
 def test_a_tilde_in_a_configuration_is_the_home_directory(here, monkeypatch):
@@ -91,12 +91,12 @@ def test_a_tilde_in_a_configuration_is_the_home_directory(here, monkeypatch):
 
 
 def test_an_error_in_the_settings_names_cluster_toml(embedded):
-    open_or_create(make_folder(embedded.folder), EMBEDDED)
-    with (embedded.folder / "cluster.toml").open("a") as file:
+    open_or_create(make_directory(embedded.directory), EMBEDDED)
+    with (embedded.directory / "cluster.toml").open("a") as file:
         file.write('\n[metaserver]\nelection_timeout = "soon"\n')
-    done = run("up", embedded.folder)
+    done = run("up", embedded.directory)
     assert done.exit_code == Exit.CONFIG
-    assert f"{embedded.folder}/cluster.toml: the key 'election_timeout'" in done.output
+    assert f"{embedded.directory}/cluster.toml: the key 'election_timeout'" in done.output
     assert "config.toml" not in done.output
 
 

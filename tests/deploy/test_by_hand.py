@@ -17,9 +17,9 @@ CLUSTER = "b9f1c2d3e4a50617"
 class Server:
     """One metaserver, on a port of its own."""
 
-    def __init__(self, folder, server, port):
-        self.folder = folder / f"server-{server}"
-        self.folder.mkdir()
+    def __init__(self, directory, server, port):
+        self.directory = directory / f"server-{server}"
+        self.directory.mkdir()
         self.id = f"{server:016x}"
         self.server = server
         self.address = f"tcp:127.0.0.1:{port}"
@@ -30,21 +30,21 @@ class Server:
             f'cluster = "{CLUSTER}"',
             f"server = {self.server}",
             'host = "here"',
-            f'data = "{self.folder}/data"',
+            f'data = "{self.directory}/data"',
             f'listen = ["{self.address}"]',
-            f'ready_file = "{self.folder}/ready"',
+            f'ready_file = "{self.directory}/ready"',
             "replicas = 1",
         ]
         for one in founders:
             lines += ["", "[[members]]", f"server = {one.server}", 'host = "here"']
             lines += [f'addresses = ["{one.address}"]']
-        (self.folder / "config.toml").write_text("\n".join(lines) + "\n")
-        return self.folder / "config.toml"
+        (self.directory / "config.toml").write_text("\n".join(lines) + "\n")
+        return self.directory / "config.toml"
 
     def start(self):
-        config = self.folder / "config.toml"
-        (self.folder / "ready").unlink(missing_ok=True)
-        with (self.folder / "log").open("ab") as log:
+        config = self.directory / "config.toml"
+        (self.directory / "ready").unlink(missing_ok=True)
+        with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "tidefs.deploy", "metaserver", "--config", config],
                 stdout=log,
@@ -52,8 +52,8 @@ class Server:
             )
 
     def is_ready(self):
-        assert self.process.poll() is None, (self.folder / "log").read_text()
-        return (self.folder / "ready").exists()
+        assert self.process.poll() is None, (self.directory / "log").read_text()
+        return (self.directory / "ready").exists()
 
     def kill(self):
         if self.process is not None:

@@ -115,7 +115,7 @@ def test_impossible_counts(options, words, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["up", "down", "status"])
-def test_a_foreign_folder_is_left_alone(command, tmp_path):
+def test_a_foreign_directory_is_left_alone(command, tmp_path):
     (tmp_path / "thesis.tex").write_text("all of it")
     sentence = refused(Exit.FOREIGN, command, tmp_path)
     assert str(tmp_path) in sentence
@@ -123,13 +123,13 @@ def test_a_foreign_folder_is_left_alone(command, tmp_path):
     assert os.listdir(tmp_path) == ["thesis.tex"]
 
 
-def test_a_file_is_no_folder(tmp_path):
+def test_a_file_is_no_directory(tmp_path):
     path = tmp_path / "file"
     path.write_text("")
     assert "is not a folder" in refused(Exit.FOREIGN, "up", path)
 
 
-def test_the_folder_above_must_exist(tmp_path):
+def test_the_directory_above_must_exist(tmp_path):
     sentence = refused(Exit.FOREIGN, "up", tmp_path / "a" / "b")
     assert "its parent folder does not exist" in sentence
 
@@ -155,7 +155,7 @@ def nobody(tmp_path):
 
 @pytest.mark.usefixtures("nobody")
 @pytest.mark.parametrize("command", ["up", "down", "status"])
-def test_an_unreadable_folder(command, tmp_path):
+def test_an_unreadable_directory(command, tmp_path):
     assert "Permission denied" in refused(Exit.LACKING, command, tmp_path)
 
 

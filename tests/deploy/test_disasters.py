@@ -29,7 +29,7 @@ class Site:
     def __init__(self, servers, laptop):
         self.servers = servers
         self.laptop = laptop
-        self.files = laptop.folder / "files"
+        self.files = laptop.directory / "files"
         self.work = SyncedFiles()
         self.has_failed_disk = False
 
@@ -94,7 +94,7 @@ class Site:
         server.command("fsck", "DIR", "--read")
 
     def read_all(self, server):
-        point = server.folder / "check"
+        point = server.directory / "check"
         point.mkdir(exist_ok=True)
         server.command("mount", "DIR", point)
         try:
@@ -123,9 +123,9 @@ def site(tmp_path_factory, _clean_machine):
         for name in NAMES:
             servers.append(Server(net, name, stage))
             stack.callback(servers[-1].power_off)
-            stack.callback(clear, servers[-1].folder / "check")
+            stack.callback(clear, servers[-1].directory / "check")
         made = Site(servers, Machine(net, "laptop", stage))
-        stack.callback(clear, made.laptop.folder)
+        stack.callback(clear, made.laptop.directory)
         stack.callback(made.work.cancel)
         yield made
 
@@ -176,7 +176,7 @@ def lose_two_metaservers(site):
 
 def lose_all_metaservers(site):
     alpha, beta, _ = site.servers
-    backup, in_backup = site.laptop.folder / "tide.bak", list(site.work.synced)
+    backup, in_backup = site.laptop.directory / "tide.bak", list(site.work.synced)
     alpha.command("backup", "create", "DIR", backup)
     site.work.advance()
     site.work.stop()

@@ -32,7 +32,7 @@ FLIPS = 1_000
 
 def fsck(cluster, *options):
     """Its exit code and its report."""
-    done = cluster.call("fsck", cluster.folder, "--json", *options, check=False)
+    done = cluster.call("fsck", cluster.directory, "--json", *options, check=False)
     return done.returncode, json.loads(done.stdout)
 
 
@@ -90,11 +90,11 @@ def flip(path, offset, bit=0):
         file.write(bytes([byte ^ 1 << bit]))
 
 
-def flip_bits(folder, count):
+def flip_bits(directory, count):
     """One bit in each of so many blocks, of one copy each."""
     chance = random.Random(5)
     copies = {}
-    for path in sorted(folder.glob("chunk-*/data/chunks/*/*")):
+    for path in sorted(directory.glob("chunk-*/data/chunks/*/*")):
         copies.setdefault(path.name, []).append(path)
     blocks = [
         (paths, start)
@@ -120,11 +120,11 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
     (skipped,) = report["skipped"]
     assert skipped["thing"] == "chunk-2"
     assert "start it" in skipped["reason"]
-    said = cluster.call("fsck", cluster.folder, check=False).stdout
+    said = cluster.call("fsck", cluster.directory, check=False).stdout
     assert "not everything was looked at" in said
     assert "not looked at: chunk-2: it is down" in said
     kill(cluster.pids()["meta-1"])
-    done = cluster.call("fsck", cluster.folder, check=False)
+    done = cluster.call("fsck", cluster.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
     assert done.stderr.startswith("tidefs: ")
     cluster.up()
@@ -134,8 +134,8 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
 def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until):
     cluster = make_cluster(chunkservers=2, replicas=2)
     kill(cluster.pids()["chunk-2"])
-    wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.folder).stdout)
-    target, report = Target(str(cluster.folder)), Report("cluster")
+    wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.directory).stdout)
+    target, report = Target(str(cluster.directory)), Report("cluster")
 
     def start_it(text):
         if "read all their chunks" in text:
@@ -157,19 +157,19 @@ def test_there_is_no_such_cluster(stage, tidefs_command):
     assert tidefs_command("fsck", "", check=False).returncode == Exit.USAGE
 
 
-def damage(folder):
+def damage(directory):
     """Wrong counters, links and names in the state of a metaserver that does not run."""
-    kv = LmdbKeyValue(str(folder / "data/working/database"))
+    kv = LmdbKeyValue(str(directory / "data/working/database"))
     tables = Tables(kv)
-    directory, file = (
+    inner, file = (
         tables.inodes.require(tables.names.resolve(1, name)) for name in (b"dir", b"one")
     )
-    directory.size, directory.links = 7, 9
-    tables.inodes.put(directory)
+    inner.size, inner.links = 7, 9
+    tables.inodes.put(inner)
     file.links, file.stored_bytes = 5, 1
     tables.inodes.put(file)
     kv.delete(keys.named(keys.DENTRY, 1, b"two"))
-    kv.delete(keys.paired(keys.LISTING, directory.number, 3))
+    kv.delete(keys.paired(keys.LISTING, inner.number, 3))
     tables.totals.inodes += 3
     tables.put_totals()
     kv.commit()
@@ -186,8 +186,8 @@ def test_wrong_counters_links_and_names(make_cluster, wait_until):
     cluster.umount(point)
     assert fsck(cluster)[0] == Exit.OK
     cluster.down()
-    for folder in sorted(cluster.folder.glob("meta-*")):
-        damage(folder)
+    for directory in sorted(cluster.directory.glob("meta-*")):
+        damage(directory)
     cluster.up()
     code, report = fsck(cluster)
     things = {one["thing"] for one in report["findings"]}
@@ -200,7 +200,7 @@ def test_wrong_counters_links_and_names(make_cluster, wait_until):
     assert fsck(cluster)[1]["findings"] == []
     wait_until(
         lambda: (
-            cluster.call("cluster", "status", "--verify", cluster.folder, check=False).returncode
+            cluster.call("cluster", "status", "--verify", cluster.directory, check=False).returncode
             == 0
         )
     )
@@ -228,7 +228,7 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
     code, report = fsck(cluster)
     assert (code, report["findings"]) == (Exit.PARTLY, [])
     assert [one["thing"] for one in report["skipped"]] == [f"the state of {follower}"]
-    damage(cluster.folder / follower)
+    damage(cluster.directory / follower)
     cluster.up()
 
     def is_back():
@@ -299,7 +299,7 @@ def test_bytes_that_are_lost(make_cluster):
     (point / "file").write_bytes(content)
     cluster.umount(point)
     restart(cluster)
-    for path in cluster.folder.glob("chunk-*/data/chunks/*/*"):
+    for path in cluster.directory.glob("chunk-*/data/chunks/*/*"):
         flip(path, 3 * BLOCK_BYTES)
     code, report = fsck(cluster, "--read", "--repair")
     assert (code, report["damaged_blocks"], report["repaired_blocks"]) == (Exit.WRONG, 2, 0)
@@ -322,9 +322,9 @@ def test_the_leader_changes_meanwhile(make_cluster):
     cluster = make_cluster(metaservers=3, chunkservers=3, replicas=3)
     with Workload(cluster.mount()) as workload:
         for _ in range(3):
-            command = [*TIDEFS, "fsck", cluster.folder, "--read", "--json"]
+            command = [*TIDEFS, "fsck", cluster.directory, "--read", "--json"]
             running = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-            cluster.call("cluster", "transfer", cluster.folder)
+            cluster.call("cluster", "transfer", cluster.directory)
             out, _ = running.communicate()
             report = json.loads(out)
             assert (running.returncode, report["findings"]) == (Exit.OK, []), report
@@ -346,8 +346,8 @@ def test_a_thousand_flipped_bits(make_cluster):
     assert fsck(cluster, "--read")[0] == Exit.OK
     with Reader(point, contents) as reader:
         with reader.paused:
-            flip_bits(cluster.folder, FLIPS)
-            command = [*TIDEFS, "fsck", cluster.folder, "--read", "--repair", "--json"]
+            flip_bits(cluster.directory, FLIPS)
+            command = [*TIDEFS, "fsck", cluster.directory, "--read", "--repair", "--json"]
             running = subprocess.Popen(
                 command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
             )
@@ -371,8 +371,8 @@ def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
     release = unpack(AT_CLUSTER_VERSION_1, tmp_path / "release")
     old = LiveCluster(stage / "cluster", release)
     old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
-    cluster = LiveCluster(old.folder)
-    done = cluster.call("fsck", cluster.folder, check=False)
+    cluster = LiveCluster(old.directory)
+    done = cluster.call("fsck", cluster.directory, check=False)
     assert done.returncode == Exit.WRONG
     assert "runs an earlier release" in done.stderr
     kill(cluster.pids()["meta-1"])

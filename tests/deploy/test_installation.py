@@ -37,10 +37,10 @@ def repository(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def wheel(repository, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("wheel")
+    directory = tmp_path_factory.mktemp("wheel")
     pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation"]
-    subprocess.run([*pip, "-w", folder, repository], check=True)
-    (found,) = folder.glob("*.whl")
+    subprocess.run([*pip, "-w", directory, repository], check=True)
+    (found,) = directory.glob("*.whl")
     return found
 
 
@@ -52,17 +52,17 @@ def lowest_versions():
     return [one.replace(">=", "==") for one in lines]
 
 
-def install_and_use(python, folder, *requirements):
+def install_and_use(python, directory, *requirements):
     """Install into a new virtual environment; mount, write, remount, read, unmount."""
-    programs = folder / "venv" / "bin"
-    subprocess.run([python, "-m", "venv", folder / "venv"], check=True)
+    programs = directory / "venv" / "bin"
+    subprocess.run([python, "-m", "venv", directory / "venv"], check=True)
     for found in filter(None, map(shutil.which, ON_PATH)):
         (programs / os.path.basename(found)).symlink_to(found)
     environment = {**os.environ, "PATH": str(programs), "PYTHONPATH": ""}
 
     def run(*words):
         done = subprocess.run(
-            words, cwd=folder, env=environment, capture_output=True, text=True, check=False
+            words, cwd=directory, env=environment, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
@@ -71,7 +71,7 @@ def install_and_use(python, folder, *requirements):
     run("pip", "install", "-q", "--no-cache-dir", *requirements)
     assert "pyfuse3" not in run("pip", "list")
     assert run("tidefs", "--version") == f"tidefs {__version__}\n"
-    point = folder / "mnt"
+    point = directory / "mnt"
     point.mkdir()
     content = os.urandom(3_000_000)
     run("tidefs", "up", "cluster", "--chunkservers", "2", "--address", "127.0.0.1")
@@ -87,7 +87,7 @@ def install_and_use(python, folder, *requirements):
     run("tidefs", "fsck", "cluster", "--read")
     run("tidefs", "down", "cluster")
     assert not os.path.ismount(point)
-    assert "Traceback" not in "".join(log.read_text() for log in folder.glob("cluster/*/*log"))
+    assert "Traceback" not in "".join(log.read_text() for log in directory.glob("cluster/*/*log"))
 
 
 @pytest.mark.parametrize("python", PYTHONS)

@@ -33,7 +33,7 @@ def kill(pid):
 def test_up_status_down(cluster, tidefs_command, wait_until):
 
     def says_so():
-        done = tidefs_command("status", cluster.folder, check=False)
+        done = tidefs_command("status", cluster.directory, check=False)
         return done.returncode == 0 and "healthy" in done.stdout
 
     wait_until(says_so)
@@ -59,7 +59,7 @@ def test_up_status_down(cluster, tidefs_command, wait_until):
     assert not any(os.path.exists(f"/proc/{pid}/cwd") for pid in pids.values())
     assert cluster.pids() == {}
     assert "nothing was running" in cluster.down().stdout
-    done = tidefs_command("status", cluster.folder, check=False)
+    done = tidefs_command("status", cluster.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
     assert "chunk-2 does not run: `tidefs up" in done.stdout
 
@@ -69,7 +69,7 @@ def test_up_again_starts_what_is_not_running(cluster, tidefs_command, wait_until
     kill(before["chunk-2"])
 
     def told():
-        done = tidefs_command("status", cluster.folder, check=False)
+        done = tidefs_command("status", cluster.directory, check=False)
         assert "chunk-2 does not run" in done.stdout
         return done.returncode == Exit.WRONG  # and not that the metaserver has yet to answer
 
@@ -90,7 +90,7 @@ def test_everything_killed_comes_up_again(cluster, wait_until):
 
 def test_a_killed_metaserver(cluster, tidefs_command, wait_until):
     kill(cluster.pids()["meta-1"])
-    done = tidefs_command("status", cluster.folder, "--json", check=False)
+    done = tidefs_command("status", cluster.directory, "--json", check=False)
     assert done.returncode == Exit.UNREACHABLE
     report = json.loads(done.stdout)
     assert not report["reachable"]
@@ -103,14 +103,14 @@ def test_a_killed_metaserver(cluster, tidefs_command, wait_until):
 
 @pytest.mark.parametrize("address", ["tcp:127.0.0.1:{port}", "127.0.0.1:{port}", "unix:{sock}"])
 def test_addresses_are_sources_too(cluster, tidefs_command, address, wait_until):
-    found = open_cluster(cluster.folder)
-    sock = found.socket_folder() / "meta-1.sock"
+    found = open_cluster(cluster.directory)
+    sock = found.socket_directory() / "meta-1.sock"
     source = address.format(port=found.file.members[0].port, sock=sock)
     wait_until(lambda: tidefs_command("status", source, check=False).returncode == 0)
 
 
 def test_a_chunkserver_is_no_metaserver(cluster, tidefs_command, wait_until):
-    port = open_cluster(cluster.folder).file.members[1].port
+    port = open_cluster(cluster.directory).file.members[1].port
 
     def answered():
         done = tidefs_command("status", f"127.0.0.1:{port}", check=False)
@@ -121,19 +121,19 @@ def test_a_chunkserver_is_no_metaserver(cluster, tidefs_command, wait_until):
 
 
 def test_another_shape_is_refused(cluster, tidefs_command):
-    done = tidefs_command("up", cluster.folder, "--chunkservers", "5", check=False)
+    done = tidefs_command("up", cluster.directory, "--chunkservers", "5", check=False)
     assert done.returncode == Exit.USAGE
     assert "made with 3" in done.stderr
 
 
 def test_a_port_in_use(cluster, tidefs_command):
     cluster.down()
-    port = open_cluster(cluster.folder).file.members[0].port
+    port = open_cluster(cluster.directory).file.members[0].port
     with socket.socket() as other:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         other.bind(("127.0.0.1", port))
         other.listen()
-        done = tidefs_command("up", cluster.folder, check=False)
+        done = tidefs_command("up", cluster.directory, check=False)
     assert done.returncode == Exit.BUSY
     assert str(port) in done.stderr
     assert "Traceback" not in done.stderr
@@ -141,13 +141,13 @@ def test_a_port_in_use(cluster, tidefs_command):
 
 @pytest.mark.parametrize("role", ["metaserver", "chunkserver"])
 def test_one_server_in_the_foreground_and_its_port_in_use(role, cluster, tidefs_command):
-    found = open_cluster(cluster.folder)
+    found = open_cluster(cluster.directory)
     member = found.file.of(role)[0]
-    home = found.member_folder(member)
+    home = found.member_directory(member)
     second = home / "second.toml"
     text = (home / "config.toml").read_text()
     text = text.replace(f'"{home}/data"', f'"{home}/other"').replace("/ready", "/ready2")
-    second.write_text(text.replace(f'"unix:{found.socket_folder() / member.name}.sock", ', ""))
+    second.write_text(text.replace(f'"unix:{found.socket_directory() / member.name}.sock", ', ""))
     if role == "metaserver":
         tidefs_command("metaserver", "--config", second, "--format")
     done = subprocess.run(
@@ -163,11 +163,11 @@ def test_one_server_in_the_foreground_and_its_port_in_use(role, cluster, tidefs_
 
 
 @pytest.mark.parametrize("role", ["metaserver", "chunkserver"])
-def test_two_servers_on_one_folder(role, cluster):
+def test_two_servers_on_one_directory(role, cluster):
     """The second must not touch the first one's data."""
-    found = open_cluster(cluster.folder)
+    found = open_cluster(cluster.directory)
     member = found.file.of(role)[0]
-    home = found.member_folder(member)
+    home = found.member_directory(member)
     second = home / "second.toml"
     text = (home / "config.toml").read_text().replace("/ready", "/ready2")
     lines = [line for line in text.splitlines() if not line.startswith("listen")]
@@ -185,10 +185,10 @@ def test_two_servers_on_one_folder(role, cluster):
 
 def test_a_server_that_cannot_start_is_named(cluster, tidefs_command):
     cluster.down()
-    data = open_cluster(cluster.folder).folder / "chunk-3" / "data"
+    data = open_cluster(cluster.directory).directory / "chunk-3" / "data"
     data.rename(data.with_name("kept"))
     data.write_text("a file in the way")
-    done = tidefs_command("up", cluster.folder, check=False)
+    done = tidefs_command("up", cluster.directory, check=False)
     assert done.returncode == Exit.FOREIGN, "as the server says"
     assert "chunk-3 did not start" in done.stderr
     assert "Traceback" not in done.stderr
@@ -198,11 +198,11 @@ def test_a_server_that_cannot_start_is_named(cluster, tidefs_command):
 
 
 def test_ups_at_once_start_one_cluster(stage, tidefs_command):
-    folder = stage / "cluster"
+    directory = stage / "cluster"
     done = []
 
     def up():
-        done.append(tidefs_command("up", folder, "--chunkservers", "1", check=False))
+        done.append(tidefs_command("up", directory, "--chunkservers", "1", check=False))
 
     threads = [threading.Thread(target=up) for _ in range(3)]
     for thread in threads:
@@ -216,8 +216,8 @@ def test_ups_at_once_start_one_cluster(stage, tidefs_command):
 
 def test_a_moved_cluster_starts_at_its_new_place(cluster, wait_until):
     cluster.down()
-    new = cluster.folder.with_name("moved")
-    cluster.folder.rename(new)
-    cluster.folder = new
+    new = cluster.directory.with_name("moved")
+    cluster.directory.rename(new)
+    cluster.directory = new
     cluster.up()
     wait_until(lambda: cluster.status()["healthy"])

@@ -14,7 +14,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def chunkserver(tidefs_command):
-    """``chunkserver("drain", folder, "chunk-1")``."""
+    """``chunkserver("drain", directory, "chunk-1")``."""
 
     def run(command, *arguments, **options):
         return tidefs_command("chunkserver", command, *arguments, **options)
@@ -23,7 +23,7 @@ def chunkserver(tidefs_command):
 
 
 def listed(chunkserver, cluster):
-    found = json.loads(chunkserver("list", cluster.folder, "--json").stdout)["chunkservers"]
+    found = json.loads(chunkserver("list", cluster.directory, "--json").stdout)["chunkservers"]
     return {one["name"]: one for one in found}
 
 
@@ -34,17 +34,17 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
     bytes_of = {name: name.encode() * MIB for name in ("a", "b", "c")}
     for name, content in bytes_of.items():
         (point / name).write_bytes(content)
-    refused = chunkserver("drain", cluster.folder, "chunk-1", check=False)
+    refused = chunkserver("drain", cluster.directory, "chunk-1", check=False)
     assert refused.returncode == Exit.WRONG
     assert "chunk-1 cannot be emptied: 1 chunkservers that are up would be left" in refused.stderr
-    assert "chunk-3 stores" in chunkserver("add", cluster.folder, "--label", "rack=b").stdout
-    refused = chunkserver("remove", cluster.folder, "chunk-1", check=False)
+    assert "chunk-3 stores" in chunkserver("add", cluster.directory, "--label", "rack=b").stdout
+    refused = chunkserver("remove", cluster.directory, "chunk-1", check=False)
     assert "chunk-1 has 3 chunks: empty it first" in refused.stderr
-    assert "chunk-1: empty" in chunkserver("drain", cluster.folder, "chunk-1").stdout
+    assert "chunk-1: empty" in chunkserver("drain", cluster.directory, "chunk-1").stdout
     servers = listed(chunkserver, cluster)
     assert (servers["chunk-1"]["state"], servers["chunk-1"]["chunks"]) == ("empty", 0)
     assert (servers["chunk-3"]["labels"], servers["chunk-3"]["chunks"]) == (["rack=b"], 3)
-    removed = chunkserver("remove", cluster.folder, "chunk-1").stdout
+    removed = chunkserver("remove", cluster.directory, "chunk-1").stdout
     assert "chunk-1 is forgotten; its folder is kept as" in removed
     assert [*cluster.pids("chunkserver")] == ["chunk-2", "chunk-3"]
     assert {name: (point / name).read_bytes() for name in bytes_of} == bytes_of
@@ -58,7 +58,7 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
 
 def test_what_makes_no_sense_is_refused_before_anything_is_begun(make_cluster, chunkserver):
     cluster = make_cluster(chunkservers=1)
-    before = read(cluster.folder)
+    before = read(cluster.directory)
     for words, why in {
         ("drain", "chunk-7"): "chunk-7 is no chunkserver of this cluster; there are: chunk-1",
         ("drain", "chunk-1", "chunk-1"): "chunk-1 is named twice",
@@ -68,24 +68,24 @@ def test_what_makes_no_sense_is_refused_before_anything_is_begun(make_cluster, c
         ("add", "--label", "rack"): "'rack' is not a label: write KEY=VALUE",
         ("add", "--label", "rack=a", "--label", "rack=b"): "one key has two values",
     }.items():
-        done = chunkserver(words[0], cluster.folder, *words[1:], check=False)
+        done = chunkserver(words[0], cluster.directory, *words[1:], check=False)
         assert done.returncode == Exit.USAGE, done
         assert why in done.stderr
-    assert read(cluster.folder) == before
+    assert read(cluster.directory) == before
 
 
 def test_a_label_that_all_share_is_refused(make_cluster, chunkserver, tidefs_command):
     cluster = make_cluster(chunkservers=1)
     cluster.down()
-    path = cluster.folder / "cluster.toml"
+    path = cluster.directory / "cluster.toml"
     text = path.read_text()
     path.write_text(text + 'labels = ["rack=a"]\n')
     cluster.up()
     assert listed(chunkserver, cluster)["chunk-1"]["labels"] == ["rack=a"]
-    done = chunkserver("add", cluster.folder, "--label", "rack=a", check=False)
+    done = chunkserver("add", cluster.directory, "--label", "rack=a", check=False)
     assert done.returncode == Exit.USAGE
     assert "all chunkservers would have rack=a" in done.stderr
-    chunkserver("add", cluster.folder, "--label", "rack=b")
+    chunkserver("add", cluster.directory, "--label", "rack=b")
 
 
 @pytest.mark.mount
@@ -95,7 +95,7 @@ def test_an_interrupted_drain_goes_on(make_cluster, chunkserver, wait_until):
     for number in range(24):
         (point / f"file-{number}").write_bytes(bytes(MIB))
     names = [name for name, one in listed(chunkserver, cluster).items() if one["chunks"]]
-    command = [sys.executable, "-m", "tidefs.deploy", "chunkserver", "drain", cluster.folder]
+    command = [sys.executable, "-m", "tidefs.deploy", "chunkserver", "drain", cluster.directory]
     asking = subprocess.Popen([*command, names[0]], stderr=subprocess.PIPE, text=True)
     assert "left" in asking.stderr.readline()
     asking.send_signal(signal.SIGINT)

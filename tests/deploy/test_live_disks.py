@@ -12,7 +12,7 @@ from tidefs.tests.waiting import wait_until
 
 
 def listed(cluster):
-    disks = json.loads(cluster.call("disk", "list", cluster.folder, "--json").stdout)["disks"]
+    disks = json.loads(cluster.call("disk", "list", cluster.directory, "--json").stdout)["disks"]
     return {one["path"]: one for one in disks}
 
 
@@ -33,10 +33,14 @@ def store_files(point, count=20):
 @pytest.mark.mount
 def test_disks_are_added_drained_and_lost_under_a_verifying_workload(make_cluster, tmp_path):
     cluster = make_cluster(chunkservers=2, replicas=2, repair_after="1s")
-    first, second, third = cluster.folder / "chunk-1/data", tmp_path / "second", tmp_path / "third"
+    first, second, third = (
+        cluster.directory / "chunk-1/data",
+        tmp_path / "second",
+        tmp_path / "third",
+    )
 
     def disk(action, path, *options):
-        return cluster.call("disk", action, cluster.folder, "chunk-1", path, *options).stdout
+        return cluster.call("disk", action, cluster.directory, "chunk-1", path, *options).stdout
 
     point = cluster.mount()
     content = store_files(point)
@@ -69,7 +73,7 @@ def test_disks_are_added_drained_and_lost_under_a_verifying_workload(make_cluste
     assert [*first.iterdir()] == []
     cluster.mount()
     assert {path: path.read_bytes() for path in content} == content
-    cluster.call("fsck", cluster.folder, "--read")
+    cluster.call("fsck", cluster.directory, "--read")
 
 
 @pytest.mark.mount
@@ -77,9 +81,9 @@ def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
     make_cluster, tmp_path
 ):
     cluster = make_cluster()
-    first, second = cluster.folder / "chunk-1/data", tmp_path / "second"
+    first, second = cluster.directory / "chunk-1/data", tmp_path / "second"
     second.mkdir()
-    cluster.call("disk", "add", cluster.folder, "chunk-1", second)
+    cluster.call("disk", "add", cluster.directory, "chunk-1", second)
     point = cluster.mount()
     store_files(point)
     cluster.umount(point)
@@ -89,11 +93,11 @@ def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
     wait_until(lambda: cluster.status()["chunks_missing_copies"])
     assert alerts(cluster, "unmounted, or emptied")
     assert not alerts(cluster, "lost")
-    told = cluster.call("status", cluster.folder, check=False).stdout
+    told = cluster.call("status", cluster.directory, check=False).stdout
     assert "repair or mount the failed disks" in told
     assert "start the chunkservers" not in told
     assert not first.exists()
-    remove = "disk", "remove", cluster.folder, "chunk-1", first
+    remove = "disk", "remove", cluster.directory, "chunk-1", first
     refused = cluster.call(*remove, check=False)
     assert refused.returncode == Exit.USAGE
     assert "may have the last replica of" in refused.stderr
@@ -107,7 +111,7 @@ def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
 def test_an_unmounted_file_system_fails_and_its_mount_point_stays_empty():
     machine = Machine()
     try:
-        cluster, point, disk = (machine.folder / name for name in ("cluster", "mnt", "disk"))
+        cluster, point, disk = (machine.directory / name for name in ("cluster", "mnt", "disk"))
 
         def tidefs(*words):
             return machine.tidefs(*words, by=machine.root).stdout
@@ -119,12 +123,12 @@ def test_an_unmounted_file_system_fails_and_its_mount_point_stays_empty():
         tidefs("disk", "drain", cluster, "chunk-1", cluster / "chunk-1/data")
         tidefs("mount", cluster, point)
         write = 'head -c 3000000 /dev/urandom | tee "$1" > "$2" && sync "$2"'
-        machine.root("sh", "-c", write, "sh", machine.folder / "before", point / "before")
+        machine.root("sh", "-c", write, "sh", machine.directory / "before", point / "before")
         machine.root("umount", "--lazy", disk)
-        machine.root("sh", "-c", write, "sh", machine.folder / "after", point / "after")
+        machine.root("sh", "-c", write, "sh", machine.directory / "after", point / "after")
         wait_until(lambda: "failed" in tidefs("disk", "list", cluster))
         for name in ("before", "after"):
-            machine.root("cmp", machine.folder / name, point / name)
+            machine.root("cmp", machine.directory / name, point / name)
         assert [*disk.iterdir()] == []
     finally:
         machine.close()
@@ -135,17 +139,17 @@ def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cl
     cluster = make_cluster(chunkservers=1, replicas=1)
     disk, copy, point = tmp_path / "disk", tmp_path / "copy", cluster.mount()
     disk.mkdir()
-    cluster.call("disk", "add", cluster.folder, "chunk-1", disk)
+    cluster.call("disk", "add", cluster.directory, "chunk-1", disk)
     content = store_files(point)
     cluster.umount(point)
     cluster.down()
-    shutil.copytree(cluster.folder, copy, ignore=shutil.ignore_patterns("*.sock"))
+    shutil.copytree(cluster.directory, copy, ignore=shutil.ignore_patterns("*.sock"))
     assert "is a copy of the one in" in cluster.call("up", copy, check=False).stderr
     cluster.call("down", copy)
 
     # The disk is replaced by a copy, as when it has become read-only.
     shutil.copytree(disk.rename(tmp_path / "old-disk"), disk)
-    original = cluster.folder.rename(tmp_path / "original")
+    original = cluster.directory.rename(tmp_path / "original")
     cluster.call("mount", copy, point)
     assert {path: path.read_bytes() for path in content} == content
     cluster.umount(point)
@@ -159,7 +163,9 @@ def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cl
 def test_an_append_on_a_full_disk_fails_until_another_disk_has_space(replicas):
     machine = Machine()
     try:
-        cluster, point, full, other = (machine.folder / name for name in ("c", "mnt", "e1", "e2"))
+        cluster, point, full, other = (
+            machine.directory / name for name in ("c", "mnt", "e1", "e2")
+        )
 
         def tidefs(*words):
             return machine.tidefs(*words, by=machine.root).stdout
@@ -194,15 +200,15 @@ def test_an_append_on_a_full_disk_fails_until_another_disk_has_space(replicas):
 @pytest.mark.slow
 def test_deleted_files_of_a_chunkserver_with_one_disk_are_reported_and_replaced(make_cluster):
     cluster = make_cluster(chunkservers=2, replicas=2, repair_after="1s")
-    data = cluster.folder / "chunk-1/data"
+    data = cluster.directory / "chunk-1/data"
     store_files(cluster.mount(), 5)
     deleted = next(data.glob("chunks/*/*"))
     deleted.unlink()
-    told = cluster.call("fsck", cluster.folder, "--read", check=False).stdout
+    told = cluster.call("fsck", cluster.directory, "--read", check=False).stdout
     assert "everything is right" not in told
     wait_until(deleted.exists)
     shutil.rmtree(data)
     wait_until(lambda: alerts(cluster, "is down"))
-    assert "has disappeared" in (cluster.folder / "chunk-1/log").read_text()
+    assert "has disappeared" in (cluster.directory / "chunk-1/log").read_text()
     cluster.up()
     wait_until(lambda: len([*data.glob("chunks/*/*")]) == 5)

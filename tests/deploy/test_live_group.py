@@ -33,7 +33,7 @@ def members(group, tidefs_command):
     """``tidefs cluster status --json``: the members by name."""
 
     def ask(*options):
-        done = tidefs_command("cluster", "status", group.folder, "--json", *options, check=False)
+        done = tidefs_command("cluster", "status", group.directory, "--json", *options, check=False)
         return {one["name"] or one["id"]: one for one in json.loads(done.stdout)["members"]}
 
     return ask
@@ -65,24 +65,24 @@ def kill(pid):
 def wipe(cluster, name):
     """Lose a metaserver with its disk."""
     kill(cluster.pids()[name])
-    shutil.rmtree(cluster.folder / name / "data")
+    shutil.rmtree(cluster.directory / name / "data")
 
 
 def agree(cluster, tidefs_command):
     """All members have the same state."""
-    done = tidefs_command("cluster", "status", cluster.folder, "--verify", check=False)
+    done = tidefs_command("cluster", "status", cluster.directory, "--verify", check=False)
     return done.returncode == 0 and "are the same after record" in done.stdout
 
 
 def test_up_status_down(stage, tidefs_command, wait_until):
-    folder = stage / "cluster"
-    done = tidefs_command("up", folder, "--metaservers", 3, "--chunkservers", 1)
+    directory = stage / "cluster"
+    done = tidefs_command("up", directory, "--metaservers", 3, "--chunkservers", 1)
     (sentence,) = [line for line in done.stdout.splitlines() if "leads" in line]
     assert sentence.split()[0] in METAS
 
     def well():
         """All are there and told of, and one leads; while another one is elected, nobody does."""
-        done = tidefs_command("status", folder, "--json", check=False)
+        done = tidefs_command("status", directory, "--json", check=False)
         found = [one for one in json.loads(done.stdout)["servers"] if one["role"] == "metaserver"]
         assert [one["name"] for one in found] == METAS
         assert all(one["pid"] for one in found)
@@ -90,15 +90,15 @@ def test_up_status_down(stage, tidefs_command, wait_until):
         return done.returncode == 0 and states == ["follower", "follower", "leader"]
 
     wait_until(well)
-    wait_until(lambda: agree(LiveCluster(folder), tidefs_command))
+    wait_until(lambda: agree(LiveCluster(directory), tidefs_command))
 
     def measured():
-        numbers = tidefs_command("status", folder, "--metrics", check=False).stdout
+        numbers = tidefs_command("status", directory, "--metrics", check=False).stdout
         return numbers.count("tidefs_up{") == 3 and 'name="meta-2"} 1' in numbers
 
     wait_until(measured)
 
-    port = open_cluster(folder).file.members[2].port
+    port = open_cluster(directory).file.members[2].port
 
     def leads_to_all():
         done = tidefs_command("cluster", "status", f"127.0.0.1:{port}", "--json", check=False)
@@ -106,11 +106,11 @@ def test_up_status_down(stage, tidefs_command, wait_until):
 
     wait_until(leads_to_all)
 
-    done = tidefs_command("up", folder, "--metaservers", 5, check=False)
+    done = tidefs_command("up", directory, "--metaservers", 5, check=False)
     assert done.returncode == Exit.USAGE
     assert "tidefs cluster add" in done.stderr
-    tidefs_command("down", folder)
-    done = tidefs_command("cluster", "status", folder, check=False)
+    tidefs_command("down", directory)
+    done = tidefs_command("cluster", "status", directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
     assert "Traceback" not in done.stderr
 
@@ -121,25 +121,25 @@ def test_a_lost_disk(group, members, tidefs_command, wait_until):
     wipe(group, "meta-2")
 
     def one_leads():
-        done = tidefs_command("up", group.folder, check=False)
+        done = tidefs_command("up", group.directory, check=False)
         assert done.returncode == Exit.PARTLY
-        assert f"`tidefs cluster replace {group.folder} meta-2`" in done.stderr
+        assert f"`tidefs cluster replace {group.directory} meta-2`" in done.stderr
         return "leads (term" in done.stdout
 
     wait_until(one_leads)
     assert sorted(group.pids("metaserver")) == ["meta-1", "meta-3"]
     assert any("cluster replace" in problem for problem in group.status()["problems"])
-    done = tidefs_command("cluster", "status", group.folder, check=False)
+    done = tidefs_command("cluster", "status", group.directory, check=False)
     assert done.returncode == Exit.WRONG
     assert "cluster replace" in done.stdout
-    refused = tidefs_command("cluster", "remove", group.folder, "meta-1", "meta-3", check=False)
+    refused = tidefs_command("cluster", "remove", group.directory, "meta-1", "meta-3", check=False)
     assert refused.returncode == Exit.UNREACHABLE, refused.stderr
     assert "meta-2" in refused.stderr
     assert sorted(group.pids("metaserver")) == ["meta-1", "meta-3"], "nothing was stopped"
 
-    done = tidefs_command("cluster", "replace", group.folder, "meta-2")
+    done = tidefs_command("cluster", "replace", group.directory, "meta-2")
     assert "meta-2 is a member again" in done.stdout
-    assert (group.folder / "removed-meta-2").is_dir()
+    assert (group.directory / "removed-meta-2").is_dir()
     assert members()["meta-2"]["id"] != old
     wait_until(lambda: agree(group, tidefs_command))
     wait_until(lambda: len(members()) == 3)
@@ -149,10 +149,10 @@ def test_a_lost_disk(group, members, tidefs_command, wait_until):
     wait_until(lambda: agree(group, tidefs_command))
 
 
-def test_a_folder_that_was_deleted_under_its_process(group, members, tidefs_command, wait_until):
+def test_a_directory_that_was_deleted_under_its_process(group, members, tidefs_command, wait_until):
     pid = group.pids()["meta-1"]
-    shutil.rmtree(group.folder / "meta-1")
-    tidefs_command("cluster", "replace", group.folder, "meta-1")
+    shutil.rmtree(group.directory / "meta-1")
+    tidefs_command("cluster", "replace", group.directory, "meta-1")
     wait_for_end([pid], 10_000)
     wait_until(lambda: agree(group, tidefs_command))
     assert members()["meta-1"]["pid"] != pid
@@ -161,10 +161,10 @@ def test_a_folder_that_was_deleted_under_its_process(group, members, tidefs_comm
 def test_two_lost_disks_are_too_many(group, tidefs_command):
     wipe(group, "meta-1")
     wipe(group, "meta-3")
-    done = tidefs_command("status", group.folder, check=False)
+    done = tidefs_command("status", group.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
     assert "1 of 3 answer" in done.stdout
-    done = tidefs_command("up", group.folder, check=False)
+    done = tidefs_command("up", group.directory, check=False)
     assert done.returncode == Exit.FOREIGN
     assert "meta-1 cannot be started" in done.stderr
     assert "Traceback" not in done.stderr
@@ -172,12 +172,12 @@ def test_two_lost_disks_are_too_many(group, tidefs_command):
 
 def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
     """3 to 5, the leader and another one removed, leadership handed over."""
-    refused = tidefs_command("cluster", "add", group.folder, "--count", 1, check=False)
+    refused = tidefs_command("cluster", "add", group.directory, "--count", 1, check=False)
     assert refused.returncode == Exit.USAGE
     assert "have 3 or 5" in refused.stderr
-    assert not (group.folder / "meta-4").exists()
+    assert not (group.directory / "meta-4").exists()
 
-    done = tidefs_command("cluster", "add", group.folder)
+    done = tidefs_command("cluster", "add", group.directory)
     assert "meta-4, meta-5 are members now" in done.stdout
     assert "survives the loss of 2" in done.stdout
     wait_until(lambda: len(members()) == 5)
@@ -185,20 +185,20 @@ def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
 
     first = leader()
     second = "meta-5" if first != "meta-5" else "meta-4"
-    refused = tidefs_command("cluster", "remove", group.folder, first, check=False)
+    refused = tidefs_command("cluster", "remove", group.directory, first, check=False)
     assert refused.returncode == Exit.USAGE
-    done = tidefs_command("cluster", "remove", group.folder, first, second)
+    done = tidefs_command("cluster", "remove", group.directory, first, second)
     assert f"{first} is no longer a member" in done.stdout
     left = sorted({*METAS, "meta-4", "meta-5"} - {first, second})
     assert sorted(group.pids("metaserver")) == left
     wait_until(lambda: sorted(members()) == left)
-    assert (group.folder / f"removed-{first}").is_dir()
+    assert (group.directory / f"removed-{first}").is_dir()
     wait_until(lambda: agree(group, tidefs_command))
 
     # The busy machine may elect another one at any time, also right after the command.
     def transferred(*to):
         before = leader()
-        done = tidefs_command("cluster", "transfer", group.folder, *to)
+        done = tidefs_command("cluster", "transfer", group.directory, *to)
         return "leads now" in done.stdout and leader() in (to or {*left} - {before})
 
     wait_until(lambda: transferred(next(name for name in left if name != leader())))
@@ -207,27 +207,27 @@ def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
 
 def test_an_interrupted_addition_is_completed(group, members, tidefs_command, wait_until):
     """The command was killed when the new ones ran, and nobody had been asked yet."""
-    new = member_slots.add_members(open_cluster(group.folder), 2)
-    done = tidefs_command("up", group.folder)
+    new = member_slots.add_members(open_cluster(group.directory), 2)
+    done = tidefs_command("up", group.directory)
     assert "started meta-4, meta-5" in done.stdout
     assert "completes its addition" in done.stderr
     assert any("has not joined the group yet" in text for text in group.status()["problems"])
-    done = tidefs_command("cluster", "add", group.folder, "--count", 7)
+    done = tidefs_command("cluster", "add", group.directory, "--count", 7)
     assert "completing an interrupted addition: meta-4, meta-5" in done.stderr
     wait_until(lambda: len(members()) == 5)
     assert {one.server for one in new} <= {int(one["id"], 16) for one in members().values()}
-    assert "finishes" not in tidefs_command("up", group.folder).stderr
+    assert "finishes" not in tidefs_command("up", group.directory).stderr
 
 
 def test_one_becomes_three(make_cluster, tidefs_command, wait_until):
     cluster = make_cluster()
-    tidefs_command("cluster", "add", cluster.folder)
+    tidefs_command("cluster", "add", cluster.directory)
     wait_until(lambda: agree(cluster, tidefs_command))
     kill(cluster.pids()["meta-1"])
     assert "started meta-1\n" in cluster.up().stdout
-    tidefs_command("cluster", "remove", cluster.folder, "meta-1", "meta-3")
+    tidefs_command("cluster", "remove", cluster.directory, "meta-1", "meta-3")
     assert list(cluster.pids("metaserver")) == ["meta-2"]
-    refused = tidefs_command("cluster", "replace", cluster.folder, "meta-2", check=False)
+    refused = tidefs_command("cluster", "replace", cluster.directory, "meta-2", check=False)
     assert refused.returncode == Exit.USAGE
     assert "the last metaserver" in refused.stderr
     assert list(cluster.pids("metaserver")) == ["meta-2"]
@@ -261,15 +261,15 @@ class Load:
                 self.errors.append((self.rounds, error))
             self.rounds += 1
 
-    def _round(self, folder):
-        folder.mkdir()
-        (folder / "a").write_text("x" * 100)
-        (folder / "a").rename(folder / "b")
-        (folder / "c").hardlink_to(folder / "b")
-        assert (folder / "c").read_text() == "x" * 100
-        (folder / "b").unlink()
-        (folder / "c").unlink()
-        folder.rmdir()
+    def _round(self, directory):
+        directory.mkdir()
+        (directory / "a").write_text("x" * 100)
+        (directory / "a").rename(directory / "b")
+        (directory / "c").hardlink_to(directory / "b")
+        assert (directory / "c").read_text() == "x" * 100
+        (directory / "b").unlink()
+        (directory / "c").unlink()
+        directory.rmdir()
 
 
 @pytest.mark.mount
@@ -283,10 +283,10 @@ def test_under_load_no_application_notices(group, leader, tidefs_command, wait_u
         wait_until(lambda: load.rounds > after + 5 or load.errors)
         group.up()
         wipe(group, "meta-2")
-        tidefs_command("cluster", "replace", group.folder, "meta-2")
-        tidefs_command("cluster", "add", group.folder)
-        tidefs_command("cluster", "remove", group.folder, "meta-1", "meta-3")
-        tidefs_command("cluster", "transfer", group.folder)
+        tidefs_command("cluster", "replace", group.directory, "meta-2")
+        tidefs_command("cluster", "add", group.directory)
+        tidefs_command("cluster", "remove", group.directory, "meta-1", "meta-3")
+        tidefs_command("cluster", "transfer", group.directory)
         after = load.rounds
         wait_until(lambda: load.rounds > after + 5 or load.errors)
     assert not load.errors
@@ -296,12 +296,12 @@ def test_under_load_no_application_notices(group, leader, tidefs_command, wait_u
 
 @pytest.mark.mount
 def test_a_mount_goes_on_without_one_metaserver(stage, tidefs_command):
-    folder, point = stage / "cluster", stage / "mnt"
+    directory, point = stage / "cluster", stage / "mnt"
     point.mkdir()
-    tidefs_command("up", folder, "--metaservers", 3, "--chunkservers", 1)
-    tidefs_command("down", folder)
-    shutil.rmtree(folder / "meta-3" / "data")
-    done = tidefs_command("mount", folder, point)
+    tidefs_command("up", directory, "--metaservers", 3, "--chunkservers", 1)
+    tidefs_command("down", directory)
+    shutil.rmtree(directory / "meta-3" / "data")
+    done = tidefs_command("mount", directory, point)
     assert "continuing without one metaserver" in done.stderr
     assert "cluster replace" in done.stderr
     (point / "file").write_text("x")

@@ -18,7 +18,7 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
     leader = next(one for one in servers if one["state"] == "leader")
 
     def maintenance(command, *words, **options):
-        return tidefs_command("maintenance", command, cluster.folder, *words, **options)
+        return tidefs_command("maintenance", command, cluster.directory, *words, **options)
 
     assert maintenance("start", "nowhere", check=False).returncode == Exit.USAGE
     assert maintenance("start", "chunk-1", "--for", "8d", check=False).returncode == Exit.USAGE
@@ -37,7 +37,7 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
     assert severities()["SERVER_NOT_RUNNING"] == "notice"
     assert cluster.healthy()
     assert "has ended; the server is still down" in maintenance("stop").stdout
-    shown = tidefs_command("status", cluster.folder, check=False)
+    shown = tidefs_command("status", cluster.directory, check=False)
     assert shown.returncode == Exit.WRONG
     assert "warning CHUNKSERVER_DOWN: chunk-1 is down" in shown.stdout
 
@@ -46,11 +46,11 @@ def test_lowering_the_replica_count_needs_a_confirmation(make_cluster, tidefs_co
     cluster = make_cluster(chunkservers=2, replicas=2, background=True)
 
     def set_count(*words):
-        return tidefs_command("cluster", "set", cluster.folder, "--copies", *words, check=False)
+        return tidefs_command("cluster", "set", cluster.directory, "--copies", *words, check=False)
 
     assert "need 3 chunkservers" in set_count(3).stderr
     assert "--yes" in set_count(1).stderr
     assert cluster.healthy()["replicas"] == 2
     assert "is 1 (it was 2)" in set_count(1, "--yes").stdout
     assert cluster.healthy()["replicas"] == 1
-    assert "2 chunkservers, 1 copy of all data" in tidefs_command("up", cluster.folder).stdout
+    assert "2 chunkservers, 1 copy of all data" in tidefs_command("up", cluster.directory).stdout

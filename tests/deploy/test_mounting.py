@@ -1,4 +1,4 @@
-"""`tidefs mount` and `umount`: the cluster behind a folder comes and goes with its mounts."""
+"""`tidefs mount` and `umount`: the cluster behind a directory comes and goes with its mounts."""
 
 import os
 import signal
@@ -20,11 +20,11 @@ both_drivers = pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
 
 @both_drivers
 @pytest.mark.smoke
-def test_a_folder_is_mounted_and_is_all_there_the_next_time(driver, embedded, tidefs_command):
+def test_a_directory_is_mounted_and_is_all_there_the_next_time(driver, embedded, tidefs_command):
     point = embedded.mount("mnt", "-o", f"driver={driver}")
     assert os.path.ismount(point)
     assert embedded.status()["mounts"][0]["driver"] == driver
-    assert f", {driver} driver)" in tidefs_command("status", embedded.folder).stdout
+    assert f", {driver} driver)" in tidefs_command("status", embedded.directory).stdout
     (point / "hello").write_text("world")
     assert sorted(embedded.pids()) == ["chunk-1", "meta-1"]
     embedded.umount(point)
@@ -36,11 +36,11 @@ def test_a_folder_is_mounted_and_is_all_there_the_next_time(driver, embedded, ti
 
 
 def test_what_it_says(embedded, tidefs_command):
-    point = embedded.folder.parent / "mnt"
+    point = embedded.directory.parent / "mnt"
     point.mkdir()
-    done = tidefs_command("mount", embedded.folder, point)
-    assert f"created a new file system in {embedded.folder}" in done.stderr
-    assert f"mounted {embedded.folder} on {point}" in done.stdout
+    done = tidefs_command("mount", embedded.directory, point)
+    assert f"created a new file system in {embedded.directory}" in done.stderr
+    assert f"mounted {embedded.directory} on {point}" in done.stdout
     assert f"tidefs umount {point}" in done.stdout
 
 
@@ -56,12 +56,12 @@ def test_the_last_of_two_mounts_ends_it(embedded):
 
 
 def test_mounts_at_once(embedded, tidefs_command):
-    points = [embedded.folder.parent / f"m{number}" for number in range(3)]
+    points = [embedded.directory.parent / f"m{number}" for number in range(3)]
     done = []
 
     def mount(point):
         point.mkdir()
-        done.append(tidefs_command("mount", embedded.folder, point, check=False))
+        done.append(tidefs_command("mount", embedded.directory, point, check=False))
 
     threads = [threading.Thread(target=mount, args=[point]) for point in points]
     for thread in threads:
@@ -83,7 +83,7 @@ def test_one_that_up_started_stays(make_cluster):
 
 def test_down_is_refused_while_it_is_mounted(embedded, tidefs_command):
     point = embedded.mount()
-    done = tidefs_command("down", embedded.folder, check=False)
+    done = tidefs_command("down", embedded.directory, check=False)
     assert done.returncode == Exit.BUSY
     assert str(point) in done.stderr
 
@@ -103,33 +103,33 @@ def test_files_wait_while_the_servers_are_down(make_cluster):
 
 def test_a_busy_mount_point(embedded, tidefs_command):
     point = embedded.mount()
-    done = tidefs_command("mount", embedded.folder, point, check=False)
+    done = tidefs_command("mount", embedded.directory, point, check=False)
     assert done.returncode == Exit.BUSY
-    assert str(embedded.folder) in done.stderr
+    assert str(embedded.directory) in done.stderr
     assert "tidefs umount" in done.stderr
     assert os.path.ismount(point)
 
 
 def test_a_mount_point_of_somebody_else(embedded, tidefs_command):
-    done = tidefs_command("mount", embedded.folder, "/proc", check=False)
+    done = tidefs_command("mount", embedded.directory, "/proc", check=False)
     assert done.returncode == Exit.BUSY
     assert "proc" in done.stderr
-    assert not embedded.folder.exists(), "nothing was made"
+    assert not embedded.directory.exists(), "nothing was made"
 
 
 @pytest.mark.parametrize("kind", ["missing", "file"])
 def test_a_mount_point_that_is_none(kind, embedded, tidefs_command):
-    point = embedded.folder.parent / "point"
+    point = embedded.directory.parent / "point"
     if kind == "file":
         point.write_text("")
-    done = tidefs_command("mount", embedded.folder, point, check=False)
+    done = tidefs_command("mount", embedded.directory, point, check=False)
     assert done.returncode == Exit.LACKING
     assert str(point) in done.stderr
-    assert not embedded.folder.exists()
+    assert not embedded.directory.exists()
 
 
 @pytest.mark.parametrize("where", [".", "tide"])
-def test_a_mount_may_not_hide_its_own_folder(where, stage, tidefs_command):
+def test_a_mount_may_not_hide_its_own_directory(where, stage, tidefs_command):
     (stage / "tide").mkdir()
     done = tidefs_command("mount", stage / "tide", stage / where, check=False)
     assert done.returncode == Exit.USAGE
@@ -137,7 +137,7 @@ def test_a_mount_may_not_hide_its_own_folder(where, stage, tidefs_command):
     assert not list((stage / "tide").iterdir())
 
 
-def test_a_foreign_folder(stage, tidefs_command):
+def test_a_foreign_directory(stage, tidefs_command):
     (stage / "mine").mkdir()
     (stage / "mine" / "thesis.tex").write_text("all of it")
     (stage / "mnt").mkdir()
@@ -159,12 +159,12 @@ def test_nobody_at_that_address(stage, tidefs_command):
     "options", [["-o", "frobnicate"], ["-o", "timeout=soon"], ["-o", "hard,soft"]]
 )
 def test_unknown_options(options, embedded, tidefs_command):
-    point = embedded.folder.parent / "mnt"
+    point = embedded.directory.parent / "mnt"
     point.mkdir()
-    done = tidefs_command("mount", embedded.folder, point, *options, check=False)
+    done = tidefs_command("mount", embedded.directory, point, *options, check=False)
     assert done.returncode in (Exit.USAGE, Exit.CONFIG)
     assert "Traceback" not in done.stderr
-    assert not embedded.folder.exists()
+    assert not embedded.directory.exists()
 
 
 def test_umount_of_what_is_not_mounted(stage, tidefs_command):
@@ -194,7 +194,7 @@ def test_umount_while_a_file_is_open(driver, embedded, tidefs_command):
 def test_a_killed_client_is_replaced_by_the_next_mount(driver, embedded):
     point = embedded.mount("mnt", "-o", f"mode=nfs,driver={driver}")
     (point / "closed").write_text("x")
-    (hold,) = live_refs(embedded.folder)
+    (hold,) = live_refs(embedded.directory)
     os.kill(hold.pid, signal.SIGKILL)
     wait_for_end([hold.pid], 10_000)
     with pytest.raises(OSError, match="not connected"):
@@ -210,7 +210,7 @@ def test_everything_killed_at_once_is_mounted_again(embedded):
         file.write("x" * 100_000)
         file.flush()
         os.fsync(file.fileno())
-    (hold,) = live_refs(embedded.folder)
+    (hold,) = live_refs(embedded.directory)
     pids = [*embedded.pids().values(), hold.pid]
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
@@ -238,7 +238,7 @@ def test_one_server_of_three_killed(make_cluster, wait_until):
 
 def test_umount_after_a_killed_client_ends_the_cluster(embedded):
     point = embedded.mount()
-    (hold,) = live_refs(embedded.folder)
+    (hold,) = live_refs(embedded.directory)
     os.kill(hold.pid, signal.SIGKILL)
     wait_for_end([hold.pid], 10_000)
     embedded.umount(point)
@@ -252,7 +252,7 @@ def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
     point = stage / "mnt"
     point.mkdir()
     (stage / "pyfuse3.py").write_text("raise ImportError('no libfuse here')")
-    mounted = call("mount", embedded.folder, point, *options, release=stage)
+    mounted = call("mount", embedded.directory, point, *options, release=stage)
     (point / "file").write_text("written")
     assert [one["driver"] for one in embedded.status()["mounts"]] == ["kernel"]
     warnings = [line for line in mounted.stderr.splitlines() if line.startswith("warning")]
@@ -286,7 +286,7 @@ def test_in_the_foreground_until_it_is_told_to_end(driver, embedded, stage):
     point = stage / "mnt"
     point.mkdir()
     listener = Listener(stage / "notify")
-    words = ["mount", embedded.folder, point, "--foreground", "-o", f"driver={driver}"]
+    words = ["mount", embedded.directory, point, "--foreground", "-o", f"driver={driver}"]
     process = subprocess.Popen(
         [sys.executable, "-m", "tidefs.deploy", *words],
         stdout=subprocess.PIPE,

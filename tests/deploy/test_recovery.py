@@ -33,7 +33,7 @@ def write(path, content, mode="wb"):
 
 
 def kill(cluster, *names):
-    found = open_cluster(cluster.folder)
+    found = open_cluster(cluster.directory)
     for name in names:
         os.kill(found.running()[name], signal.SIGKILL)
     wait_until(lambda: not set(names) & set(found.running()))
@@ -42,7 +42,7 @@ def kill(cluster, *names):
 def lose(cluster, *names):
     kill(cluster, *names)
     for name in names:
-        shutil.rmtree(cluster.folder / name / "data")
+        shutil.rmtree(cluster.directory / name / "data")
 
 
 def refused(exit_code, words, *arguments):
@@ -55,8 +55,8 @@ def says(words, *arguments):
     return words in done.stdout + done.stderr
 
 
-def chunk_files(folder):
-    return {path.name for path in folder.glob("chunk-*/data/chunks/*/*")}
+def chunk_files(directory):
+    return {path.name for path in directory.glob("chunk-*/data/chunks/*/*")}
 
 
 def has(path, content):
@@ -66,26 +66,26 @@ def has(path, content):
 @pytest.mark.mount
 def test_one_survivor_becomes_a_group_and_the_old_majority_is_fenced(make_cluster, stage):
     cluster = make_cluster(metaservers=3)
-    folder, point, data = cluster.folder, cluster.mount(), os.urandom(CHUNKED)
+    directory, point, data = cluster.directory, cluster.mount(), os.urandom(CHUNKED)
     write(point / "synced", data)
-    refused(Exit.BUSY, "leads", "cluster", "recover", folder, "--yes")
-    wait_until(lambda: says("are the same after", "cluster", "status", folder, "--verify"))
+    refused(Exit.BUSY, "leads", "cluster", "recover", directory, "--yes")
+    wait_until(lambda: says("are the same after", "cluster", "status", directory, "--verify"))
     kill(cluster, "meta-2", "meta-3")
-    wait_until(lambda: says("is a majority", "cluster", "recover", folder))
+    wait_until(lambda: says("is a majority", "cluster", "recover", directory))
     old = stage / "old"
     old.mkdir()
     for name in ("meta-2", "meta-3"):
-        (folder / name).rename(old / name)
-    original = open_cluster(folder).file
-    refused(Exit.USAGE, "are lost, even if they were synced", "cluster", "recover", folder)
-    assert "meta-1" in open_cluster(folder).running()
+        (directory / name).rename(old / name)
+    original = open_cluster(directory).file
+    refused(Exit.USAGE, "are lost, even if they were synced", "cluster", "recover", directory)
+    assert "meta-1" in open_cluster(directory).running()
 
-    call("cluster", "recover", folder, "--yes")
+    call("cluster", "recover", directory, "--yes")
     wait_until(lambda: has(point / "synced", data))
     wait_until(lambda: not fails(lambda: write(point / "later", data)))
-    refused(Exit.BUSY, "leads", "cluster", "recover", folder, "--yes")
-    cluster_file.write(folder, original)  # as if the command was interrupted
-    assert "already" in call("cluster", "recover", folder).stdout
+    refused(Exit.BUSY, "leads", "cluster", "recover", directory, "--yes")
+    cluster_file.write(directory, original)  # as if the command was interrupted
+    assert "already" in call("cluster", "recover", directory).stdout
 
     majority = replace(original, members=original.members[1:3], elsewhere=["unix:/nowhere"])
     cluster_file.write(old, majority)
@@ -94,11 +94,11 @@ def test_one_survivor_becomes_a_group_and_the_old_majority_is_fenced(make_cluste
     wait_until(lambda: not open_cluster(old).running())
     refused(Exit.FOREIGN, "is fenced and must not run again", "up", old)
     refused(Exit.FOREIGN, "data/fenced and repeat", "cluster", "recover", old, "--yes")
-    assert says("came back, and was fenced", "status", folder)
+    assert says("came back, and was fenced", "status", directory)
 
-    call("cluster", "add", folder)
-    call("backup", "accept", folder, "--yes")
-    call("fsck", folder, "--read")
+    call("cluster", "add", directory)
+    call("backup", "accept", directory, "--yes")
+    call("fsck", directory, "--read")
     kill(cluster, "meta-1")
     write(point / "last", data)
     assert has(point / "later", data)
@@ -114,14 +114,16 @@ def test_the_survivor_with_the_newest_log_is_chosen(make_cluster):
         lambda: all(
             one["lag"] == 0
             for one in json.loads(
-                call("cluster", "status", cluster.folder, "--json", check=False).stdout
+                call("cluster", "status", cluster.directory, "--json", check=False).stdout
             )["members"]
             if one["pid"]
         )
     )
     lose(cluster, "meta-2", "meta-3", "meta-4")
     kill(cluster, "meta-5")
-    assert "meta-5 is the only member" in call("cluster", "recover", cluster.folder, "--yes").stdout
+    assert (
+        "meta-5 is the only member" in call("cluster", "recover", cluster.directory, "--yes").stdout
+    )
     assert has(cluster.mount("again") / "missed", b"by meta-1")
 
 
@@ -129,33 +131,35 @@ def test_the_survivor_with_the_newest_log_is_chosen(make_cluster):
 @pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
 def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster, stage, mode):
     cluster = make_cluster(trash="0s", garbage_grace="1s")
-    folder, file = cluster.folder, stage / "backup"
+    directory, file = cluster.directory, stage / "backup"
     point, other = cluster.mount("mnt", "--mode", mode), cluster.mount("other")
     data, patch = os.urandom(CHUNKED), os.urandom(1000)
     for name in ("kept", "deleted", "patched"):
         write(other / name, data)
     write(other / "small", b"first")
-    call("backup", "create", folder, file)
+    call("backup", "create", directory, file)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert "intact" in call("backup", "verify", file).stdout
-    refused(Exit.BUSY, "still has its data", "backup", "restore", file, folder, "--yes")
+    refused(Exit.BUSY, "still has its data", "backup", "restore", file, directory, "--yes")
     refused(Exit.BUSY, "is alive", "backup", "restore", file, stage / "new", "--yes")
     assert not (stage / "new").exists()
 
-    saved = chunk_files(folder)
+    saved = chunk_files(directory)
     write(other / "newer", data)
-    newer = chunk_files(folder) - saved
-    call("down", folder, "--force")  # the next write gets a version that the backup does not know
+    newer = chunk_files(directory) - saved
+    call(
+        "down", directory, "--force"
+    )  # the next write gets a version that the backup does not know
     cluster.up()
     write(other / "patched", patch, "r+b")
     write(other / "small", b"lost!", "r+b")
     wait_until(lambda: has(point / "small", b"lost!"))
     lost_inode = (other / "newer").stat().st_ino
     (other / "deleted").unlink()
-    wait_until(lambda: len(chunk_files(folder)) == 3)
+    wait_until(lambda: len(chunk_files(directory)) == 3)
     lose(cluster, "meta-1")
 
-    call("backup", "restore", file, folder, "--yes")
+    call("backup", "restore", file, directory, "--yes")
     fresh = cluster.mount("fresh")
     assert sorted(os.listdir(fresh)) == ["deleted", "kept", "patched", "small"]
     assert has(fresh / "patched", patch + data[len(patch) :])
@@ -165,33 +169,33 @@ def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster
     write(fresh / "created", data)
     assert (fresh / "created").stat().st_ino > lost_inode + (1 << 30)
 
-    report = json.loads(call("fsck", folder, "--read", "--json", check=False).stdout)
+    report = json.loads(call("fsck", directory, "--read", "--json", check=False).stdout)
     found = {one["thing"].rpartition(" ")[2]: one["reason"] for one in report["findings"]}
     assert sorted(found) == ["/deleted", "/patched"]
     assert "newer than the recovered metadata" in found["/patched"]
     (fresh / "kept").unlink()
-    wait_until(lambda: says("found 2 chunks", "status", folder))
-    assert newer <= chunk_files(folder)
-    assert len(chunk_files(folder)) == 4
-    refused(Exit.USAGE, "deleted permanently", "backup", "accept", folder)
-    call("backup", "accept", folder, "--yes")
-    wait_until(lambda: len(chunk_files(folder)) == 2)
+    wait_until(lambda: says("found 2 chunks", "status", directory))
+    assert newer <= chunk_files(directory)
+    assert len(chunk_files(directory)) == 4
+    refused(Exit.USAGE, "deleted permanently", "backup", "accept", directory)
+    call("backup", "accept", directory, "--yes")
+    wait_until(lambda: len(chunk_files(directory)) == 2)
     assert has(fresh / "created", data)
-    assert not says("/patched", "fsck", folder)
+    assert not says("/patched", "fsck", directory)
 
 
 @pytest.mark.mount
 def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
     cluster = make_cluster(chunkservers=2, replicas=2, replicas_min=1)
-    folder, file, point = cluster.folder, stage / "backup", cluster.mount()
+    directory, file, point = cluster.directory, stage / "backup", cluster.mount()
     write(point / "file", b"a" * CHUNKED)
-    call("backup", "create", folder, file)
+    call("backup", "create", directory, file)
     kill(cluster, "chunk-1")
     write(point / "file", b"b" * CHUNKED, "r+b")
     cluster.umount(point)
     lose(cluster, "meta-1")
-    call("backup", "restore", file, folder, "--yes")
-    (replica,) = folder.glob("chunk-1/data/chunks/*/*")
+    call("backup", "restore", file, directory, "--yes")
+    (replica,) = directory.glob("chunk-1/data/chunks/*/*")
     wait_until(lambda: not fails(replica.read_bytes) and b"b" * 1000 in replica.read_bytes())
 
 
@@ -267,37 +271,39 @@ def test_a_survivor_of_the_last_release_is_recovered(stage, tmp_path_factory):
     cluster, data = LiveCluster(stage / "cluster", release), os.urandom(CHUNKED)
     cluster.up("--metaservers", 3, "--chunkservers", 1)
     write((point := cluster.mount()) / "file", data)
-    refused(Exit.WRONG, "earlier release", "backup", "create", cluster.folder, stage / "backup")
-    wait_until(lambda: says("are the same after", "cluster", "status", cluster.folder, "--verify"))
+    refused(Exit.WRONG, "earlier release", "backup", "create", cluster.directory, stage / "backup")
+    wait_until(
+        lambda: says("are the same after", "cluster", "status", cluster.directory, "--verify")
+    )
     lose(cluster, "meta-2", "meta-3")
-    wait_until(lambda: says("--yes", "cluster", "recover", cluster.folder))
-    call("cluster", "recover", cluster.folder, "--yes")
+    wait_until(lambda: says("--yes", "cluster", "recover", cluster.directory))
+    call("cluster", "recover", cluster.directory, "--yes")
     wait_until(lambda: not fails(lambda: write(point / "later", data)))
     assert has(point / "file", data)
-    call("fsck", cluster.folder, "--read")
+    call("fsck", cluster.directory, "--read")
 
 
 def test_bad_input_changes_nothing(make_cluster, stage):
     cluster, other = make_cluster(backup_max_age="1d"), make_cluster("other")
     file, precious = stage / "backup", stage / "precious"
-    assert says("never been backed up", "status", cluster.folder)
+    assert says("never been backed up", "status", cluster.directory)
     other.healthy()
-    call("backup", "create", cluster.folder, file)
+    call("backup", "create", cluster.directory, file)
     cluster.healthy()
     precious.write_text("not a backup")
-    refused(Exit.USAGE, "is not a backup", "backup", "create", cluster.folder, precious)
+    refused(Exit.USAGE, "is not a backup", "backup", "create", cluster.directory, precious)
     refused(Exit.FOREIGN, "is not a backup", "backup", "verify", precious)
     lose(other, "meta-1")
-    refused(Exit.FOREIGN, "belongs to cluster", "backup", "restore", file, other.folder, "--yes")
-    refused(Exit.FOREIGN, "has usable data", "cluster", "recover", other.folder, "--yes")
+    refused(Exit.FOREIGN, "belongs to cluster", "backup", "restore", file, other.directory, "--yes")
+    refused(Exit.FOREIGN, "has usable data", "cluster", "recover", other.directory, "--yes")
     lose(cluster, "meta-1")
-    before = (cluster.folder / "cluster.toml").read_text(), sorted(os.listdir(cluster.folder))
-    refused(Exit.USAGE, "--yes", "backup", "restore", file, cluster.folder)
+    before = (cluster.directory / "cluster.toml").read_text(), sorted(os.listdir(cluster.directory))
+    refused(Exit.USAGE, "--yes", "backup", "restore", file, cluster.directory)
     file.write_bytes(file.read_bytes()[:-1])
-    refused(Exit.FOREIGN, "truncated", "backup", "restore", file, cluster.folder, "--yes")
+    refused(Exit.FOREIGN, "truncated", "backup", "restore", file, cluster.directory, "--yes")
     assert before == (
-        (cluster.folder / "cluster.toml").read_text(),
-        sorted(os.listdir(cluster.folder)),
+        (cluster.directory / "cluster.toml").read_text(),
+        sorted(os.listdir(cluster.directory)),
     )
     assert not list(stage.glob(".tidefs-backup*"))
 
@@ -324,7 +330,7 @@ def test_servers_with_configuration_files(servers, tmp_path):  # noqa: F811
 
     newest.kill()
     refused(Exit.FOREIGN, "may be newer", "backup", "restore", file, "--config", configs[1])
-    shutil.rmtree(newest.folder / "data")
+    shutil.rmtree(newest.directory / "data")
     call("backup", "restore", file, "--config", configs[1], "--yes")
     newest.start()
     assert "missed" in call("volume", "list", newest.address).stdout
@@ -332,17 +338,17 @@ def test_servers_with_configuration_files(servers, tmp_path):  # noqa: F811
         one.start()
     for one in lost:
         assert one.process.wait() == Exit.FOREIGN
-        assert "a recovery has replaced its group" in (one.folder / "log").read_text()
+        assert "a recovery has replaced its group" in (one.directory / "log").read_text()
     assert "missed" in call("volume", "list", newest.address).stdout
 
 
 def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, capsys):
     live = make_cluster()
-    cluster = open_cluster(live.folder)
+    cluster = open_cluster(live.directory)
     up._tell(cluster, Started([], {"meta-2": Failure(Exit.FOREIGN, "meta-2 is lost")}))
     assert "nothing was started" in capsys.readouterr().out
     kill(live, "meta-1")
-    (live.folder / "meta-1/data/fenced").write_text("by a recovery")
+    (live.directory / "meta-1/data/fenced").write_text("by a recovery")
     with pytest.raises(TideError, match="tidefs cluster rejoin"):
         up._tell(cluster, Started(["meta-1"], {}))
 

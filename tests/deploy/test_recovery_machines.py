@@ -287,7 +287,7 @@ def test_a_member_that_answers_only_strangers_does_not_count_as_lost(stage, monk
     addresses = [one for one in cluster.metaserver_addresses() if one.startswith("tcp:")]
     with pytest.raises(Failure, match="may be alive"):
         find_running(way_to(cluster), addresses)
-    call("down", cluster.folder)
+    call("down", cluster.directory)
     assert find_running(way_to(cluster), addresses) == []
 
 

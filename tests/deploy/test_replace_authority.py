@@ -44,20 +44,20 @@ def authority_in(directory):
 
 def let_in(cluster, name, *options, limits=(), release=None):
     """A machine with a mount, and the SOURCE for its later mounts."""
-    laptop = Laptop(cluster.folder.parent, name)
-    said = cluster.call("access", "add", cluster.folder, name, *limits).stdout
+    laptop = Laptop(cluster.directory.parent, name)
+    said = cluster.call("access", "add", cluster.directory, name, *limits).stdout
     source = re.search(r"tidefs mount (\S+)", said)[1]
     laptop.mount(release, source, *options)
     return laptop, source.partition("@")[2]
 
 
 def identity_of(laptop):
-    (directory,) = (laptop.folder / "tidefs" / "identities").iterdir()
+    (directory,) = (laptop.directory / "tidefs" / "identities").iterdir()
     return IdentityFiles(directory, directory)
 
 
 def status_of(cluster):
-    return cluster.call("status", cluster.folder, check=False).stdout
+    return cluster.call("status", cluster.directory, check=False).stdout
 
 
 def replace(source, *options):
@@ -73,17 +73,17 @@ class Retired:
     """A machine with the old key, which signs the name of each identity of a test's own cluster."""
 
     def __init__(self, cluster, clients):
-        local = open_cluster(cluster.folder)
+        local = open_cluster(cluster.directory)
         self.cluster = local.file.cluster
         self.servers = {
             (member.role, member.server): f"tcp:127.0.0.1:{member.port}"
             for member in local.file.members
         }
         self.metaservers = [at for (role, _), at in self.servers.items() if role == METASERVER]
-        authority = authority_in(cluster.folder / "access")
+        authority = authority_in(cluster.directory / "access")
         self.forged = {}
         for role, number in [*self.servers, *((CLIENT, one) for one in (OWNER, *clients))]:
-            key, directory = new_key(), cluster.folder.parent / f"forged-{role}-{number}"
+            key, directory = new_key(), cluster.directory.parent / f"forged-{role}-{number}"
             certificate = issue(authority, Speaker(self.cluster, role, number), public_half(key))
             files = [("key.pem", key), ("certificate.pem", certificate)]
             write_secrets(directory, [*files, ("authority.pem", authority.certificate)])
@@ -131,15 +131,15 @@ def test_everything_is_renewed_while_files_are_written(embedded):
     local = embedded.mount()
     laptop, _ = let_in(embedded, "laptop")
     unused = re.search(
-        r"mount (\S+)", embedded.call("access", "add", embedded.folder, "guest").stdout
+        r"mount (\S+)", embedded.call("access", "add", embedded.directory, "guest").stdout
     )
     retired = Retired(embedded, [identity_of(laptop).read().own().speaker.number])
-    stage = embedded.folder.parent
+    stage = embedded.directory.parent
     keys = {path: path.read_bytes() for path in stage.rglob("key.pem")}
-    old, pids = authority_in(embedded.folder / "access"), embedded.pids()
+    old, pids = authority_in(embedded.directory / "access"), embedded.pids()
     assert len(trio.run(retired.accepted)) == 6, "the old key opens everything"
 
-    refused = embedded.call("access", "replace-authority", embedded.folder, check=False)
+    refused = embedded.call("access", "replace-authority", embedded.directory, check=False)
     assert refused.returncode == Exit.USAGE
     assert "unused tokens are revoked: guest" in refused.stdout
 
@@ -150,7 +150,7 @@ def test_everything_is_renewed_while_files_are_written(embedded):
         async with trio.open_nursery() as nursery:
             addresses = retired.servers.values()
             peers = [await retired.connect(nursery, (CLIENT, OWNER), at) for at in addresses]
-            said = await trio.to_thread.run_sync(replace, embedded.folder)
+            said = await trio.to_thread.run_sync(replace, embedded.directory)
             for peer in peers:
                 await peer.wait_closed()
             nursery.cancel_scope.cancel()
@@ -166,7 +166,7 @@ def test_everything_is_renewed_while_files_are_written(embedded):
     assert (files.errors, files.wrong, files.lost(local)) == ([], [], [])
     assert embedded.pids() == pids
     assert {path: path.read_bytes() for path in keys} == keys
-    new = authority_in(embedded.folder / "access")
+    new = authority_in(embedded.directory / "access")
     assert old.key != new.key
     assert identity_of(laptop).read().authorities == [new.certificate]
     assert trio.run(retired.accepted) == set()
@@ -205,7 +205,7 @@ def test_an_offline_laptop_is_named_and_catches_up_with_its_work(embedded):
     assert not os.path.ismount(laptop.point)
     retired = Retired(embedded, [identity_of(laptop).read().own().speaker.number])
 
-    command = [*TIDEFS, "access", "replace-authority", embedded.folder, "--yes"]
+    command = [*TIDEFS, "access", "replace-authority", embedded.directory, "--yes"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as waiting:
         next(line for line in waiting.stderr if re.search("laptop .* does not respond", line))
         waiting.send_signal(signal.SIGINT)
@@ -214,14 +214,14 @@ def test_an_offline_laptop_is_named_and_catches_up_with_its_work(embedded):
     wait_until(lambda: re.search("authority waits for laptop:", status_of(embedded)))
     assert trio.run(retired.accepted) == {(CHUNKSERVER, CLIENT)}
     assert trio.run(retired.renewals) == {Code.ACCESS_DENIED}
-    refused = embedded.call("access", "add", embedded.folder, "other", check=False)
+    refused = embedded.call("access", "add", embedded.directory, "other", check=False)
     assert "is being replaced" in refused.stderr
 
     # The leader and the chunkserver stay down, and miss two replacements.
     for pid in (embedded.leader(), *embedded.pids(CHUNKSERVER).values()):
         os.kill(pid, signal.SIGKILL)
-    assert re.search("laptop .* missed the replacement", replace(embedded.folder, "--force"))
-    replace(embedded.folder, "--force")
+    assert re.search("laptop .* missed the replacement", replace(embedded.directory, "--force"))
+    replace(embedded.directory, "--force")
     embedded.up()
     wait_until(lambda: re.search(r"\blaptop may still trust", status_of(embedded)))
     assert trio.run(retired.accepted) == set()
@@ -238,12 +238,12 @@ def test_an_identity_that_missed_the_last_steps_catches_up(embedded, monkeypatch
     laptop, source = let_in(embedded, "laptop")
     files = identity_of(laptop)
     before = files.read()
-    replace(embedded.folder)
+    replace(embedded.directory)
     call("umount", laptop.point)
     after = files.read()
     (files.directory / "certificate.pem").write_bytes(before.certificate)
     (files.access / "authority.pem").write_bytes(b"".join(before.authorities + after.authorities))
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(laptop.folder))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(laptop.directory))
     call("volume", "list", source)
     assert files.read().stage() == after.stage()
     refused = call("access", "replace-authority", source, "--yes", check=False)
@@ -252,15 +252,18 @@ def test_an_identity_that_missed_the_last_steps_catches_up(embedded, monkeypatch
 
 def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    embedded.call("invite", embedded.folder, "beta", "--metaserver")
+    embedded.call("invite", embedded.directory, "beta", "--metaserver")
     assert (
-        "replace-authority" not in embedded.call("access", "remove", embedded.folder, "beta").stdout
+        "replace-authority"
+        not in embedded.call("access", "remove", embedded.directory, "beta").stdout
     )
     token = re.search(
-        r"join (\S+)", embedded.call("invite", embedded.folder, "beta", "--metaserver").stdout
+        r"join (\S+)", embedded.call("invite", embedded.directory, "beta", "--metaserver").stdout
     )[1]
-    call("join", token, embedded.folder.parent / "beta", "--address", "127.0.0.1")
-    assert "replace-authority" in embedded.call("access", "remove", embedded.folder, "beta").stdout
+    call("join", token, embedded.directory.parent / "beta", "--address", "127.0.0.1")
+    assert (
+        "replace-authority" in embedded.call("access", "remove", embedded.directory, "beta").stdout
+    )
     assert "authority is known to beta" in status_of(embedded)
 
 
@@ -270,10 +273,10 @@ def test_a_mount_of_release_0_2_is_named_refused_and_readmitted(stage):
     cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
     laptop, source = let_in(cluster, "laptop", release=release)
     (laptop.point / "file").write_bytes(data := os.urandom(300_000))
-    refused = call("access", "replace-authority", cluster.folder, "--yes", check=False)
+    refused = call("access", "replace-authority", cluster.directory, "--yes", check=False)
     assert "release 0.3" in refused.stderr
     cluster.down("--force")
-    cluster = LiveCluster(cluster.folder)
+    cluster = LiveCluster(cluster.directory)
     cluster.up()
     assert (laptop.point / "file").read_bytes() == data
     call("umount", laptop.point)
@@ -281,17 +284,18 @@ def test_a_mount_of_release_0_2_is_named_refused_and_readmitted(stage):
     wait_until(
         lambda: (
             "KEY"
-            in call("access", "replace-authority", cluster.folder, "--force", check=False).stdout
+            in call("access", "replace-authority", cluster.directory, "--force", check=False).stdout
         )
     )
-    assert re.search("laptop .* missed .* is refused", replace(cluster.folder, "--force"))
+    assert re.search("laptop .* missed .* is refused", replace(cluster.directory, "--force"))
     with pytest.raises(AssertionError, match="has replaced its certificate authority") as refusal:
         laptop.mount(None, source)
     code = re.search(r"readmit SOURCE ([\w-]+)", str(refusal.value))[1]
     assert (
-        call("access", "readmit", cluster.folder, code[:-1], check=False).returncode == Exit.USAGE
+        call("access", "readmit", cluster.directory, code[:-1], check=False).returncode
+        == Exit.USAGE
     )
-    call("access", "readmit", cluster.folder, code)
+    call("access", "readmit", cluster.directory, code)
     laptop.mount(None, source)
     assert (laptop.point / "file").read_bytes() == data
     call("umount", laptop.point)

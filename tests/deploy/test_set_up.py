@@ -20,18 +20,18 @@ for name in gcc pkg-config fusermount3; do ln -s "$(command -v true)" {folder}/$
 class Machine:
     """A PATH with only what is put into it."""
 
-    def __init__(self, folder):
-        self.folder = folder / "bin"
-        self.folder.mkdir()
-        self.log = folder / "apt-log"
+    def __init__(self, directory):
+        self.directory = directory / "bin"
+        self.directory.mkdir()
+        self.log = directory / "apt-log"
         for name in BASICS:
-            (self.folder / name).symlink_to(shutil.which(name))
-        (self.folder / "true").symlink_to(shutil.which("true"))
+            (self.directory / name).symlink_to(shutil.which(name))
+        (self.directory / "true").symlink_to(shutil.which("true"))
         self.put("id", "#!/bin/sh\necho 0\n")
 
     def put(self, name, text):
         """A program of our own."""
-        path = self.folder / name
+        path = self.directory / name
         path.unlink(missing_ok=True)
         path.write_text(text)
         path.chmod(0o755)
@@ -40,7 +40,7 @@ class Machine:
         """Run the script."""
         return subprocess.run(
             [SCRIPT, *extras],
-            env={"PATH": str(self.folder), "PYTHON": python},
+            env={"PATH": str(self.directory), "PYTHON": python},
             capture_output=True,
             text=True,
             check=False,
@@ -53,7 +53,7 @@ def machine(tmp_path):
 
 
 def test_what_is_missing_is_installed(machine):
-    machine.put("apt-get", APT_GET.format(log=machine.log, folder=machine.folder))
+    machine.put("apt-get", APT_GET.format(log=machine.log, directory=machine.directory))
     done = machine.set_up("pyfuse3")
     assert done.returncode == 0, done.stderr
     update, install = machine.log.read_text().splitlines()
@@ -105,7 +105,7 @@ def test_what_apt_said_is_shown_when_it_fails(machine):
 
 
 def test_a_python_that_is_too_old_is_named(machine):
-    done = machine.set_up(python=str(machine.folder / "python2"))
+    done = machine.set_up(python=str(machine.directory / "python2"))
     assert done.returncode == 1
     assert "older than 3.11" in done.stderr
 

@@ -27,10 +27,10 @@ def machines(stage):
         yield made
         for machine in made.values():
             subprocess.run(
-                [*TIDEFS, "umount", machine.folder / "files"], capture_output=True, check=False
+                [*TIDEFS, "umount", machine.directory / "files"], capture_output=True, check=False
             )
         for machine in made.values():
-            machine.tidefs("down", machine.folder / "tide", "--force", check=False)
+            machine.tidefs("down", machine.directory / "tide", "--force", check=False)
 
 
 def found(pattern, text):
@@ -39,26 +39,26 @@ def found(pattern, text):
 
 def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
     alpha, beta, gamma, laptop = machines.values()
-    tide = alpha.folder / "tide"
+    tide = alpha.directory / "tide"
     alpha.tidefs("up", tide, "--metaservers", 1, "--chunkservers", 1)
     alpha.tidefs("access", "enable", tide, "--address", alpha.net.address("alpha"))
     more = []
     for machine in (beta, gamma):
         said = alpha.tidefs("invite", tide, machine.name, "--metaserver", "--chunkserver").stdout
         source = found(r"tidefs join (\S+) DIR", said)
-        said = machine.tidefs("join", source, machine.folder / "tide").stdout
+        said = machine.tidefs("join", source, machine.directory / "tide").stdout
         more += ["--address", found(r"--address (\S+) ", said)]
-        again = machine.tidefs("join", source, machine.folder / "again", check=False)
+        again = machine.tidefs("join", source, machine.directory / "again", check=False)
         assert "used already" in again.stderr
-    assert "has 3 members" in beta.tidefs("cluster", "add", beta.folder / "tide", *more).stdout
+    assert "has 3 members" in beta.tidefs("cluster", "add", beta.directory / "tide", *more).stdout
     alpha.tidefs("volume", "set", tide, "root", "--copies", 3)
 
     # The machine that began is not needed: others lead, let in, and have all bytes.
     source = found(
         r"tidefs mount (\S+) MOUNT",
-        beta.tidefs("access", "add", beta.folder / "tide", "laptop").stdout,
+        beta.tidefs("access", "add", beta.directory / "tide", "laptop").stdout,
     )
-    there = laptop.folder / "files"
+    there = laptop.directory / "files"
     there.mkdir()
     laptop.tidefs("mount", source, there)
     data = os.urandom(3_000_000)
@@ -82,15 +82,15 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
     thread = threading.Thread(target=write)
     thread.start()
     wait_until(lambda: len(counts) > 20)
-    gamma.tidefs("access", "remove", gamma.folder / "tide", "laptop")
+    gamma.tidefs("access", "remove", gamma.directory / "tide", "laptop")
     wait_until(stopped.is_set)
     wait_until(lambda: fails(lambda: list(there.iterdir())))
     wait_until(lambda: fails((there / "large").read_bytes))
     thread.join()
 
-    here = gamma.folder / "files"
+    here = gamma.directory / "files"
     here.mkdir()
-    gamma.tidefs("mount", gamma.folder / "tide", here)
+    gamma.tidefs("mount", gamma.directory / "tide", here)
     assert (here / "large").read_bytes() == data
     assert (here / "meanwhile").read_text() == "alpha is down"
     synced = b"".join(b"%08d" % count for count in counts)
@@ -101,12 +101,12 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
 
 
 def status(machine):
-    return machine.tidefs("status", machine.folder / "tide", check=False).stdout
+    return machine.tidefs("status", machine.directory / "tide", check=False).stdout
 
 
 def test_the_first_machine_is_retired_and_loses_its_power(machines, wait_until):
     alpha, beta, gamma, fourth = machines.values()
-    tide = {machine: machine.folder / "tide" for machine in machines.values()}
+    tide = {machine: machine.directory / "tide" for machine in machines.values()}
     alpha.tidefs("up", tide[alpha], "--chunkservers", 1, "--address", alpha.net.address("alpha"))
     addresses = []
     for machine in (beta, gamma, fourth):
@@ -115,7 +115,7 @@ def test_the_first_machine_is_retired_and_loses_its_power(machines, wait_until):
         said = machine.tidefs("join", found(r"join (\S+) DIR", said), tide[machine]).stdout
         addresses += ["--address", found(r"--address (\S+) ", said)]
     alpha.tidefs("cluster", "add", tide[alpha], *addresses[:4])
-    here = beta.folder / "files"
+    here = beta.directory / "files"
     here.mkdir()
     beta.tidefs("mount", tide[beta], here)
     files = SyncedFiles()

@@ -40,7 +40,7 @@ class Service:
         self.socket.close()
 
     def start(self, cluster, *options):
-        words = ["-m", "tidefs.deploy", "up", cluster.folder, "--foreground", *options]
+        words = ["-m", "tidefs.deploy", "up", cluster.directory, "--foreground", *options]
         given = {"NOTIFY_SOCKET": self.address, "WATCHDOG_USEC": "120000000"}
         self.process = subprocess.Popen([sys.executable, *words], env=os.environ | given)
         self.wait_for("READY=1")
@@ -63,7 +63,7 @@ def service(stage, tmp_path_factory):
 
 
 def running(cluster):
-    return open_cluster(cluster.folder).running()
+    return open_cluster(cluster.directory).running()
 
 
 def crash(cluster, name):
@@ -88,13 +88,13 @@ def test_servers_are_restarted_survive_the_supervisor_and_stop_at_sigterm(embedd
 
 
 def test_no_create_makes_no_cluster_on_a_missing_disk(embedded):
-    done = embedded.call("up", embedded.folder, "--foreground", "--no-create", check=False)
-    assert (done.returncode, embedded.folder.exists()) == (Exit.FOREIGN, False)
+    done = embedded.call("up", embedded.directory, "--foreground", "--no-create", check=False)
+    assert (done.returncode, embedded.directory.exists()) == (Exit.FOREIGN, False)
 
 
 @pytest.mark.full
 def test_commands_change_the_servers_under_a_supervisor(embedded, service):
-    directory = embedded.folder
+    directory = embedded.directory
     service.start(embedded, "--chunkservers=1")
     second = embedded.call("up", directory, "--foreground", check=False)
     assert (second.returncode, f"pid {service.process.pid}" in second.stderr) == (Exit.BUSY, True)
@@ -127,7 +127,7 @@ def test_commands_change_the_servers_under_a_supervisor(embedded, service):
 def test_without_a_majority_the_servers_run_and_wait(make_cluster, service):
     cluster = make_cluster(metaservers=3)
     cluster.down()
-    absent = open_cluster(cluster.folder).file.of("metaserver")[1:]
+    absent = open_cluster(cluster.directory).file.of("metaserver")[1:]
     with (
         socket.create_server(("127.0.0.1", absent[0].port)),
         socket.create_server(("127.0.0.1", absent[1].port)),
@@ -142,11 +142,11 @@ def test_without_a_majority_the_servers_run_and_wait(make_cluster, service):
 def test_a_plain_up_without_a_majority_leaves_its_servers_running(make_cluster):
     cluster = make_cluster(metaservers=3)
     frozen = [running(cluster)[name] for name in ("meta-2", "meta-3")]
-    open_cluster(cluster.folder).stop(print, only=["meta-1", "chunk-1"])
+    open_cluster(cluster.directory).stop(print, only=["meta-1", "chunk-1"])
     for pid in frozen:
         os.kill(pid, signal.SIGSTOP)
     try:
-        done = cluster.call("up", cluster.folder, check=False)
+        done = cluster.call("up", cluster.directory, check=False)
     finally:
         for pid in frozen:
             os.kill(pid, signal.SIGCONT)

@@ -21,14 +21,16 @@ class Call(NamedTuple):
 
 
 class VerifyingWriter(threading.Thread):
-    """Works on a few large files and many small ones in a folder until it is told to stop, or finds
-    something wrong."""
+    """Works on a few large files and many small ones in a directory until it is told to stop, or
+    finds something wrong."""
 
-    def __init__(self, folder: Path, *, files: int = 3, blocks: int = 6_000, seed: int = 1) -> None:
+    def __init__(
+        self, directory: Path, *, files: int = 3, blocks: int = 6_000, seed: int = 1
+    ) -> None:
         super().__init__(daemon=True)
         self.calls: list[Call] = []
         self.failure = ""
-        self._folder = folder
+        self._directory = directory
         self._random = random.Random(seed)
         self._blocks = blocks
         self._written = [[0] * blocks for _ in range(files)]
@@ -37,9 +39,9 @@ class VerifyingWriter(threading.Thread):
 
     def prepare(self) -> None:
         """Write all files once."""
-        self._folder.mkdir()
+        self._directory.mkdir()
         for file in range(len(self._written)):
-            with (self._folder / f"large-{file}").open("wb") as written:
+            with (self._directory / f"large-{file}").open("wb") as written:
                 for block in range(self._blocks):
                     written.write(self._content(file, block))
                 os.fsync(written.fileno())
@@ -62,7 +64,7 @@ class VerifyingWriter(threading.Thread):
             self._random.randrange(len(self._written)),
             self._random.randrange(self._blocks),
         )
-        path = self._folder / f"large-{file}"
+        path = self._directory / f"large-{file}"
         descriptor = os.open(path, os.O_RDWR)
         try:
             self._written[file][block] += 1
@@ -75,7 +77,7 @@ class VerifyingWriter(threading.Thread):
                 self._check(file, self._random.randrange(self._blocks), descriptor)
         finally:
             os.close(descriptor)
-        small = self._folder / "small"
+        small = self._directory / "small"
         content = self._content(file, block)[:4096]
         self._timed("create", small.write_bytes, content)
         self._timed("stat", os.stat, small)
@@ -100,7 +102,7 @@ class VerifyingWriter(threading.Thread):
         if self.failure:
             return
         for file in range(len(self._written)):
-            with (self._folder / f"large-{file}").open("rb") as read:
+            with (self._directory / f"large-{file}").open("rb") as read:
                 for block in range(self._blocks):
                     if read.read(BLOCK_BYTES) != self._content(file, block):
                         self.failure = f"at the end block {block} of large-{file} is wrong"

@@ -28,11 +28,11 @@ class Greetings:
         self.last = message = self._next()
         caller = await self._server.reach()
         await caller.send(message)
-        patience = self._numbers.choice(("none", "some", "some", "some", "endless"))
-        if patience != "none":
+        timeout = self._numbers.choice(("none", "some", "some", "some", "endless"))
+        if timeout != "none":
             await self._server.check()
         answer = caller.receive()
-        if patience == "endless":
+        if timeout == "endless":
             await trio.sleep(HELLO_TIMEOUT_MS / 1000)
             await self._server.check()
             caller.receive()

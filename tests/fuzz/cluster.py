@@ -21,7 +21,7 @@ from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.access import OWNER, AddAccess
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.messages.promises import Downgrade, Downgraded
+from tidefs.fs.messages.leases import Downgrade, Downgraded
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.network import Speaker
 from tidefs.fs.ports.replace_file import replace_file
@@ -35,7 +35,7 @@ from tidefs.metaserver.replication import upgrade
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
-from tidefs.metaserver.storage.data_folder import format_folder
+from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.network import SimulatedNetwork
@@ -118,7 +118,7 @@ class Cluster:
             log_segment=Size(MIB),
         )
         identity = Identity(CLUSTER, METASERVER, 1)
-        await format_folder(ports.disk, identity, "data", config.founders("leader"))
+        await format_directory(ports.disk, identity, "data", config.founders("leader"))
         secrets, authority = CrashDisk(ports.randomness), new_authority(CLUSTER)
         await replace_file(secrets, AUTHORITY, [authority.certificate])
         await replace_file(secrets, AUTHORITY_KEY, [authority.key])

@@ -116,10 +116,10 @@ def check_state(state):
     assert not findings, findings
 
 
-def check_twin(state, log, folder):
+def check_twin(state, log, directory):
     """A member that replays the log on LMDB has the same bytes."""
-    folder.mkdir()
-    with closing(LmdbKeyValue(str(folder))) as kv:
+    directory.mkdir()
+    with closing(LmdbKeyValue(str(directory))) as kv:
         twin = State(kv)
         for entry in log:
             twin.apply(entry)

@@ -34,7 +34,7 @@ from trio.testing import wait_all_tasks_blocked
 
 ADDRESS = "tcp:sea:1"
 ANSWER_MAX_BYTES = 1 << 20
-PATIENCE_S = 60
+TIMEOUT_S = 60
 LINE_MAX = 5_000
 """Who can have longer lines logged can fill the disk with them."""
 
@@ -61,7 +61,7 @@ class Caller:
     async def send(self, data: bytes) -> None:
         """Send all of it, unless the server closes the connection."""
         rest = memoryview(data)
-        with trio.fail_after(PATIENCE_S), suppress(TideError):
+        with trio.fail_after(TIMEOUT_S), suppress(TideError):
             while rest:
                 rest = rest[self.stream.send_nowait([rest]) :]
                 if rest:
@@ -146,8 +146,8 @@ class Server:
 
     async def _run(self) -> None:
         try:
-            with TemporaryDirectory() as folder, closing(Alarm()) as self.alarm:
-                await self._serve(Path(folder))
+            with TemporaryDirectory() as directory, closing(Alarm()) as self.alarm:
+                await self._serve(Path(directory))
         except Exception as error:
             self._crash = error
         finally:
@@ -155,15 +155,15 @@ class Server:
             for caller in list(self._callers):
                 caller.close()
 
-    async def _serve(self, folder: Path) -> None:
-        self._network = OneSocket(f"unix:{folder}/socket")
+    async def _serve(self, directory: Path) -> None:
+        self._network = OneSocket(f"unix:{directory}/socket")
         authority = new_authority(SERVER.cluster)
         ports = Ports(SimulatedClock(), SimulatedRandomness("fuzz"), None, self._network)
         access = Access(9, "laptop")
         self._guard = Guard(SERVER.cluster, ports.clock, lambda who: access)
         of_server = Speaker(SERVER.cluster, SERVER.role, SERVER.server)
         of_client = Speaker(SERVER.cluster, CLIENT.role, access.number)
-        own, theirs = (identity(folder, authority, one) for one in (of_server, of_client))
+        own, theirs = (identity(directory, authority, one) for one in (of_server, of_client))
         stranger = Credentials("", "", theirs.authority)
         self._contexts = {
             True: theirs.context(is_server=False),
@@ -186,11 +186,11 @@ def _count(task: trio.lowlevel.Task) -> int:
     return 1 + sum(_count(one) for it in task.child_nurseries for one in it.child_tasks)
 
 
-def identity(folder: Path, authority: Authority, speaker: Speaker) -> Credentials:
+def identity(directory: Path, authority: Authority, speaker: Speaker) -> Credentials:
     """A key and a certificate, as files."""
     key = new_key()
     certificate = issue(authority, speaker, public_half(key))
-    paths = folder / f"{speaker.role}.pem", folder / f"{speaker.role}.key"
+    paths = directory / f"{speaker.role}.pem", directory / f"{speaker.role}.key"
     for path, content in zip(paths, (certificate, key), strict=True):
         path.write_bytes(content)
     return Credentials(*map(str, paths), authority.certificate.decode())

@@ -47,7 +47,7 @@ async def attack(scene):
     return done
 
 
-def run_attack(access, version, seed, folder):
+def run_attack(access, version, seed, directory):
     """One run with all its checks; the log."""
 
     async def run():
@@ -65,7 +65,7 @@ def run_attack(access, version, seed, folder):
 
     cluster = determinism.run(run, seed)
     check_state(cluster.state)
-    check_twin(cluster.state, cluster.log, folder / "twin")
+    check_twin(cluster.state, cluster.log, directory / "twin")
     return cluster.log
 
 

@@ -9,7 +9,7 @@ from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.replication.start import start_driver
 from tidefs.metaserver.state.entries import FormatCluster
-from tidefs.metaserver.storage.data_folder import configuration_of
+from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
 

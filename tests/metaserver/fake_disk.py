@@ -17,12 +17,12 @@ class _Node:
 
 
 class FakeDisk:
-    """Names below one folder. ``capacity_bytes`` can be lowered at any time."""
+    """Names below one directory. ``capacity_bytes`` can be lowered at any time."""
 
     def __init__(self, capacity_bytes: int = 1 << 40):
         self.capacity_bytes = capacity_bytes
         self.files: dict[str, _Node] = {}
-        self.folders: set[str] = {""}
+        self.directories: set[str] = {""}
         self.durable: dict[str, _Node] = {}
         self.boot = "boot-1"
         self.syncs: list[str] = []
@@ -42,16 +42,16 @@ class FakeDisk:
         return FakeFile(self, self.files[path])
 
     def exists(self, path: str) -> bool:
-        return path in self.files or path in self.folders
+        return path in self.files or path in self.directories
 
     def names(self, path: str) -> list[str]:
         prefix = path + "/" if path else ""
-        below = [p for p in [*self.files, *self.folders] if p.startswith(prefix) and p != path]
+        below = [p for p in [*self.files, *self.directories] if p.startswith(prefix) and p != path]
         return sorted({p[len(prefix) :].split("/")[0] for p in below} - {""})
 
-    def make_folder(self, path: str) -> None:
+    def make_directory(self, path: str) -> None:
         parts = path.split("/")
-        self.folders.update("/".join(parts[: i + 1]) for i in range(len(parts)))
+        self.directories.update("/".join(parts[: i + 1]) for i in range(len(parts)))
 
     def rename(self, path: str, new_path: str) -> None:
         moved = {p: n for p, n in self.files.items() if p == path or p.startswith(path + "/")}
@@ -60,20 +60,20 @@ class FakeDisk:
         for p, node in moved.items():
             node.path = new_path + p[len(path) :]
             self.files[node.path] = node
-        if path in self.folders:
-            self.folders.discard(path)
-            self.folders.add(new_path)
+        if path in self.directories:
+            self.directories.discard(path)
+            self.directories.add(new_path)
 
     def remove(self, path: str) -> None:
         for p in [p for p in self.files if p == path or p.startswith(path + "/")]:
             del self.files[p]
-        self.folders -= {p for p in self.folders if p == path or p.startswith(path + "/")}
+        self.directories -= {p for p in self.directories if p == path or p.startswith(path + "/")}
 
     async def remove_large(self, path: str) -> None:
         await trio.lowlevel.checkpoint()
         self.remove(path)
 
-    async def sync_folder(self, path: str) -> None:
+    async def sync_directory(self, path: str) -> None:
         await trio.lowlevel.checkpoint()
         inside = path + "/" if path else ""
         for p in [p for p in self.durable if p.startswith(inside) and p not in self.files]:
@@ -98,7 +98,7 @@ class FakeDisk:
         """What a machine finds after it lost power."""
         after = FakeDisk(self.capacity_bytes)
         after.boot = self.boot + "+"
-        after.folders = set(self.folders)
+        after.directories = set(self.directories)
         for path, node in self.durable.items():
             copy = after.files[path] = after.durable[path] = _Node(path)
             copy.data = bytearray(node.synced)
@@ -109,7 +109,7 @@ class FakeDisk:
         """What the next process finds when this one was killed."""
         after = FakeDisk(self.capacity_bytes)
         after.boot = self.boot
-        after.folders = set(self.folders)
+        after.directories = set(self.directories)
         for path, node in self.files.items():
             copy = after.files[path] = _Node(path)
             copy.data = bytearray(node.data)

@@ -13,10 +13,10 @@ from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation
 from tidefs.metaserver.config import MemberConfig
-from tidefs.metaserver.storage.data_folder import format_folder
+from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.tests.patient_clock import PatientClock
 
-from .live import CLUSTER, PATIENCE_S, Metaserver, until
+from .live import CLUSTER, TIMEOUT_S, Metaserver, until
 
 SENT_AGAIN = (Code.NOT_LEADER, Code.UNAVAILABLE, Code.DISCONNECTED, Code.BUSY, Code.TIMED_OUT)
 
@@ -41,15 +41,15 @@ class SetClock(PatientClock):
 class Member(Metaserver):
     """One of the group. Its disk outlives it."""
 
-    def __init__(self, folder, server, founders, nursery, **options):
+    def __init__(self, directory, server, founders, nursery, **options):
         super().__init__(
-            folder,
+            directory,
             nursery,
             server=server,
-            listen=[address_of(folder, server)],
+            listen=[address_of(directory, server)],
             host="here",
             members=[
-                MemberConfig(server=n, host="here", addresses=[address_of(folder, n)])
+                MemberConfig(server=n, host="here", addresses=[address_of(directory, n)])
                 for n in founders
             ],
             raft_heartbeat=Duration(20),
@@ -58,7 +58,7 @@ class Member(Metaserver):
             **options,
         )
         self.server = server
-        self.address = address_of(folder, server)
+        self.address = address_of(directory, server)
         self.place = ServerPlace(server, "here", [self.address])
         self.running = False
         self.clock = SetClock()
@@ -69,7 +69,7 @@ class Member(Metaserver):
     async def format(self, *, join=False):
         founders = None if join else self.config.founders("test")
         identity = Identity(CLUSTER, "metaserver", self.server)
-        await format_folder(self.disk, identity, "data", founders)
+        await format_directory(self.disk, identity, "data", founders)
         return self
 
     async def start(self):
@@ -102,22 +102,22 @@ class Member(Metaserver):
                     raise  # else it has just stopped to lead, and closed its connections
 
 
-def address_of(folder, server):
-    return f"unix:{folder}/meta-{server}.sock"
+def address_of(directory, server):
+    return f"unix:{directory}/meta-{server}.sock"
 
 
 class LiveGroup:
     """Its members by number; the first ``count`` found it."""
 
-    def __init__(self, folder, nursery, count, **options):
-        self.folder = folder
+    def __init__(self, directory, nursery, count, **options):
+        self.directory = directory
         self.nursery = nursery
         self.options = options
         self.founders = list(range(1, count + 1))
         self.members = {n: self._member(n) for n in self.founders}
 
     def _member(self, server):
-        return Member(self.folder, server, self.founders, self.nursery, **self.options)
+        return Member(self.directory, server, self.founders, self.nursery, **self.options)
 
     async def start(self):
         for member in self.members.values():
@@ -139,7 +139,7 @@ class LiveGroup:
 
     async def leader(self):
         """Who leads, as soon as somebody does and serves."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             for pause_ms in itertools.chain([0, 1, 5], itertools.repeat(10)):
                 await trio.sleep(pause_ms / 1000)
                 for member in self.up():
@@ -156,7 +156,7 @@ class LiveGroup:
 
     async def agree(self):
         """Wait until all that are up have applied the same, and its digest is the same."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 found = [await member.tell(raft.GetDigest()) for member in self.up()]
                 if len({one.applied_index for one in found}) == 1:
@@ -166,7 +166,7 @@ class LiveGroup:
 
     async def ask_leader(self, request, timeout_ms=15_000):
         """As a command does it: whoever leads, as often as needed."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 leader = await self.leader()
                 try:
@@ -179,7 +179,7 @@ class LiveGroup:
     async def hand_over(self, to=None):
         """Have another one lead, asked again when it has not taken over in time; the new leader."""
         leader = before = await self.leader()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while leader is not to if to else leader is before:
                 try:
                     await leader.ask(raft.TransferLeadership(to.server if to else 0))
@@ -211,7 +211,7 @@ class GroupClient:
 
     async def call(self, request, mutation=None):
         """The answer of whoever leads, for as long as it takes."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 try:
                     if self.peer is None:

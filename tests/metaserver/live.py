@@ -19,7 +19,7 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.node import run_node
-from tidefs.metaserver.storage.data_folder import format_folder
+from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests.patient_clock import PatientClock
 
@@ -32,8 +32,8 @@ assert HANDLES_PER_RESERVATION > 1000
 class Metaserver:
     """Its disk outlives it: ``stop`` and ``start`` again."""
 
-    def __init__(self, folder, nursery, **options):
-        self.address = f"unix:{folder}/meta.sock"
+    def __init__(self, directory, nursery, **options):
+        self.address = f"unix:{directory}/meta.sock"
         self.nursery = nursery
         self.disk = FakeDisk()
         self.access = None
@@ -60,7 +60,7 @@ class Metaserver:
         """Formatted if it is not yet, for a group of one."""
         if not self.disk.exists(IDENTITY):
             identity = Identity(CLUSTER, "metaserver", self.config.server)
-            await format_folder(self.disk, identity, "data", self.config.founders("test"))
+            await format_directory(self.disk, identity, "data", self.config.founders("test"))
         await self.nursery.start(self._run)
         return self
 
@@ -236,13 +236,13 @@ class FakeChunkserver:
         incoming.reply(Done())
 
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 """Only a test that fails takes so long."""
 
 
 async def until(condition):
     """Wait for a condition that other tasks bring about."""
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         for pause_ms in itertools.chain([0, 1, 2, 5], itertools.repeat(10)):
             found = condition()
             if found:
@@ -253,7 +253,7 @@ async def until(condition):
 
 async def eventually(condition):
     """As ``until``, for a condition that must be asked for."""
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         for pause_ms in itertools.chain([0, 1, 2, 5], itertools.repeat(10)):
             if await condition():
                 return

@@ -81,9 +81,9 @@ class TestMember:
                 nursery.cancel_scope.cancel()
 
 
-def members_of(folder, count):
-    """So many members below a folder for their sockets, each told of all."""
-    places = [place(n, f"unix:{folder}/{n}.sock") for n in range(1, count + 1)]
+def members_of(directory, count):
+    """So many members below a directory for their sockets, each told of all."""
+    places = [place(n, f"unix:{directory}/{n}.sock") for n in range(1, count + 1)]
     return [TestMember(one.server, one.addresses[0], places) for one in places]
 
 

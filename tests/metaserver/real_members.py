@@ -11,7 +11,7 @@ from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiv
 from tidefs.metaserver.replication.peers.snapshot_sender import SnapshotSender
 from tidefs.metaserver.replication.start import start_driver
 from tidefs.metaserver.state.entries import FormatCluster
-from tidefs.metaserver.storage.data_folder import configuration_of
+from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests.metaserver.fake_disk import FakeDisk

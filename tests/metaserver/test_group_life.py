@@ -10,7 +10,7 @@ from tidefs.fs.messages.places import ServerPlace
 from tidefs.fs.process.config import Size
 
 from .group_live import LiveGroup
-from .live import PATIENCE_S, eventually, until
+from .live import TIMEOUT_S, eventually, until
 
 
 @pytest.fixture
@@ -149,7 +149,7 @@ async def test_a_leader_tells_whom_it_serves_who_the_members_are_until_it_is_non
     new = [await group.newcomer(n) for n in (4, 5, 6)]
     change = raft.ChangeMembers([one.place for one in new], [1, 2, 3])
     await (await group.leader()).ask(change, timeout_ms=15_000)
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await peer.wait_closed()
     assert sorted(told[0].configuration.learners) == [4, 5, 6]
     assert any(one.configuration.voters_before for one in told), "while it is joint"
@@ -308,7 +308,7 @@ async def test_it_is_ready_before_anybody_leads(tmp_path, nursery):
     group = LiveGroup(tmp_path, nursery, 3)
     member = group.members[1]
     await member.format()
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await member.start()
     status = await member.status()
     assert status.leader == 0

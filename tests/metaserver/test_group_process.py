@@ -18,7 +18,7 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.tests.patient_clock import PatientClock
 
-from .live import PATIENCE_S, until
+from .live import TIMEOUT_S, until
 
 CONFIG = """
 cluster = "cluster"
@@ -49,20 +49,24 @@ class Processes:
 
     nursery: trio.Nursery
 
-    def __init__(self, folder):
-        self.folder = folder
-        self.ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(folder)), RealNetwork())
+    def __init__(self, directory):
+        self.directory = directory
+        self.ports = Ports(
+            PatientClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork()
+        )
         self.running = {}
         for server in SERVERS:
             self.configure(server)
 
     def configure(self, server, members=SERVERS, election_timeout="250ms"):
-        text = CONFIG.format(folder=self.folder, server=server, election_timeout=election_timeout)
-        text += "".join(MEMBER.format(folder=self.folder, server=one) for one in members)
-        (self.folder / f"{server}.toml").write_text(text)
+        text = CONFIG.format(
+            directory=self.directory, server=server, election_timeout=election_timeout
+        )
+        text += "".join(MEMBER.format(directory=self.directory, server=one) for one in members)
+        (self.directory / f"{server}.toml").write_text(text)
 
     def command(self, server, *more):
-        config = self.folder / f"{server}.toml"
+        config = self.directory / f"{server}.toml"
         return [sys.executable, "-m", "tidefs.deploy", "metaserver", "--config", config, *more]
 
     def run(self, server, *more):
@@ -71,24 +75,24 @@ class Processes:
             self.command(server, *more),
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=TIMEOUT_S,
             check=False,
         )
         return done.returncode, done.stdout + done.stderr
 
     async def start(self, server):
-        ready = self.folder / f"ready-{server}"
+        ready = self.directory / f"ready-{server}"
         ready.unlink(missing_ok=True)
         process = self.running[server] = self._spawn(server)
 
         def there():
-            assert process.poll() is None, (self.folder / f"log-{server}").read_text()
+            assert process.poll() is None, (self.directory / f"log-{server}").read_text()
             return ready.exists()
 
         await until(there)
 
     def _spawn(self, server):
-        with (self.folder / f"log-{server}").open("ab") as log:
+        with (self.directory / f"log-{server}").open("ab") as log:
             return subprocess.Popen(self.command(server), stdout=log, stderr=log)
 
     def kill(self, server):
@@ -97,7 +101,7 @@ class Processes:
         process.wait()
 
     async def connect(self, server):
-        address = f"unix:{self.folder}/meta-{server}.sock"
+        address = f"unix:{self.directory}/meta-{server}.sock"
         hello = Identity("", "client", 0).hello()
         return await connect(self.ports, address, hello, no_requests, self.nursery)
 
@@ -110,7 +114,7 @@ class Processes:
 
     async def tell(self, server, request):
         """Ask one something of itself, also when its connections end just now, with its term."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 try:
                     return await self.ask(server, request)
@@ -120,7 +124,7 @@ class Processes:
 
     async def leader(self):
         """Who leads and serves."""
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             for server in itertools.cycle(list(self.running)):
                 try:
                     await self.ask(server, meta.GetStatus())
@@ -153,7 +157,7 @@ class Caller:
         self.sequence = 0
 
     async def call(self, request, sequence=0):
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 try:
                     if self.peer is None:
@@ -210,7 +214,7 @@ async def test_a_killed_leader_is_followed_by_another_that_has_everything(group,
     assert len(leaders) == 4
 
     async def agree():
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while True:
                 found = await group.digests()
                 if len({one.applied_index for one in found}) == 1:
@@ -234,14 +238,14 @@ async def test_a_leader_that_is_asked_to_end_hands_over(group, nursery):
     process.terminate()
     await caller.create("after")
     assert await trio.to_thread.run_sync(process.wait) == 0
-    log = (group.folder / f"log-{leader}").read_text()
+    log = (group.directory / f"log-{leader}").read_text()
     assert "handing over to" in log
     assert "Traceback" not in log
     found = await group.tell(await group.leader(), raft.GetMember())
     assert found.term == term + 1, "nobody stood in vain"
 
 
-def test_a_folder_that_is_not_formatted_is_refused(group):
+def test_a_directory_that_is_not_formatted_is_refused(group):
     code, text = group.run(1)
     assert code == 6
     assert "is not formatted" in text

@@ -22,7 +22,7 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.tests.patient_clock import PatientClock
 
-from .live import PATIENCE_S, eventually, until
+from .live import TIMEOUT_S, eventually, until
 from .storage.test_log_full_disk import small_disk
 
 CONFIG = """
@@ -40,21 +40,21 @@ session_lease = "10m"
 pytestmark = pytest.mark.timeout(400)
 
 
-def start(folder, config=CONFIG):
-    """As a process; its folder is formatted when there is none."""
-    (folder / "ready").unlink(missing_ok=True)
-    (folder / "config.toml").write_text(config.format(folder=folder))
+def start(directory, config=CONFIG):
+    """As a process; its directory is formatted when there is none."""
+    (directory / "ready").unlink(missing_ok=True)
+    (directory / "config.toml").write_text(config.format(directory=directory))
     command = [sys.executable, "-m", "tidefs.deploy", "metaserver"]
-    command += ["--config", folder / "config.toml"]
-    with (folder / "log").open("ab") as log:
-        if not (folder / "data").exists():
+    command += ["--config", directory / "config.toml"]
+    with (directory / "log").open("ab") as log:
+        if not (directory / "data").exists():
             subprocess.run([*command, "--format"], stdout=log, stderr=log, check=False)
         return subprocess.Popen(command, stdout=log, stderr=log)
 
 
 @contextmanager
-def running(folder, **options):
-    process = start(folder, **options)
+def running(directory, **options):
+    process = start(directory, **options)
     try:
         yield process
     finally:
@@ -62,31 +62,33 @@ def running(folder, **options):
         process.wait()
 
 
-async def ready(folder, process):
+async def ready(directory, process):
     def there():
-        assert process.poll() is None, (folder / "log").read_text()
-        return (folder / "ready").exists()
+        assert process.poll() is None, (directory / "log").read_text()
+        return (directory / "ready").exists()
 
     await until(there)
 
 
 def ended(process):
     """Its exit code."""
-    return process.wait(timeout=PATIENCE_S)
+    return process.wait(timeout=TIMEOUT_S)
 
 
 class Caller:
     """One session at a time over a real connection."""
 
-    def __init__(self, folder, nursery):
-        self.folder = folder
+    def __init__(self, directory, nursery):
+        self.directory = directory
         self.nursery = nursery
-        self.ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(folder)), RealNetwork())
+        self.ports = Ports(
+            PatientClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork()
+        )
         self.session = 0
         self.sequence = 0
 
     async def connect(self):
-        address = f"unix:{self.folder}/meta.sock"
+        address = f"unix:{self.directory}/meta.sock"
         hello = Identity("", "client", 0).hello()
         self.peer = await connect(self.ports, address, hello, no_requests, self.nursery)
         if self.session:
@@ -186,7 +188,7 @@ async def test_a_damaged_log_is_refused_with_file_and_index(tmp_path, nursery):
     assert "cannot be read, and it was acknowledged" in text
 
 
-async def test_two_processes_do_not_share_a_folder(tmp_path):
+async def test_two_processes_do_not_share_a_directory(tmp_path):
     with running(tmp_path) as process:
         await ready(tmp_path, process)
         second = start(tmp_path)
@@ -211,7 +213,7 @@ def test_a_bad_configuration_is_refused_in_words(tmp_path, config, code, words):
     assert words in (tmp_path / "log").read_text()
 
 
-def test_somebody_elses_folder_is_refused(tmp_path):
+def test_somebody_elses_directory_is_refused(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "thesis.tex").write_text("x")
     process = start(tmp_path)
@@ -236,25 +238,25 @@ async def test_it_takes_as_many_descriptors_as_it_may(tmp_path):
 
 
 async def test_a_full_disk_refuses_changes_and_recovers(tmp_path, nursery):
-    with small_disk(tmp_path / "disk", "100m") as folder:
+    with small_disk(tmp_path / "disk", "100m") as directory:
         try:
-            await _fill_and_recover(folder, nursery)
+            await _fill_and_recover(directory, nursery)
         finally:
             nursery.cancel_scope.cancel()
 
 
-async def _fill_and_recover(folder, nursery):
-    with running(folder) as process:
-        await ready(folder, process)
-        caller = Caller(folder, nursery)
+async def _fill_and_recover(directory, nursery):
+    with running(directory) as process:
+        await ready(directory, process)
+        caller = Caller(directory, nursery)
         await caller.connect()
         inode = await caller.create("kept")
-        ballast = folder / "ballast"
-        free = os.statvfs(folder).f_bavail * os.statvfs(folder).f_frsize
+        ballast = directory / "ballast"
+        free = os.statvfs(directory).f_bavail * os.statvfs(directory).f_frsize
         ballast.write_bytes(b"\1" * (free - 4 * MIB))
         error = await _refusal(caller)
         assert error.code is Code.NO_SPACE
-        assert str(folder) in error.detail
+        assert str(directory) in error.detail
         assert await caller.names() >= {"kept"}
         status = await caller.peer.call(meta.GetStatus())
         assert any("is full" in problem for problem in status.problems)
@@ -267,7 +269,7 @@ async def _fill_and_recover(folder, nursery):
 
 async def _refusal(caller):
     """The error, as soon as the server has looked at the disk again."""
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         for number in range(10_000):
             try:
                 await caller.create(f"more{number}")

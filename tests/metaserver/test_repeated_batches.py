@@ -7,8 +7,8 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
 
+from .lease_holder import LeaseHolder
 from .live import Metaserver, until
-from .promisee import Promisee
 from .sessions.test_recalls import Task, kept_waiting, mode
 
 
@@ -18,7 +18,7 @@ async def server(tmp_path, nursery):
 
 
 async def test_what_a_repeated_batch_made_is_being_changed_by_somebody_else(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     create = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
     made = Made(create.METHOD, unpack(pack(create)), 5, inode=log.first)

@@ -27,9 +27,9 @@ server.metaserver()
 class Mixed(Processes):
     """A group of which some members run the first release."""
 
-    def __init__(self, folder):
-        super().__init__(folder)
-        self.released = unpack(FIRST_RELEASE, folder)
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.released = unpack(FIRST_RELEASE, directory)
         self.old = set(SERVERS)
 
     def configure(self, server):
@@ -37,11 +37,11 @@ class Mixed(Processes):
         super().configure(server, election_timeout="1s")
 
     def command(self, server, *more):
-        return [sys.executable, "-c", RUN, "--config", self.folder / f"{server}.toml", *more]
+        return [sys.executable, "-c", RUN, "--config", self.directory / f"{server}.toml", *more]
 
     def _spawn(self, server):
         path = {"PYTHONPATH": str(self.released)} if server in self.old else {}
-        with (self.folder / f"log-{server}").open("ab") as log:
+        with (self.directory / f"log-{server}").open("ab") as log:
             return subprocess.Popen(
                 self.command(server), stdout=log, stderr=log, env=os.environ | path
             )
@@ -62,7 +62,7 @@ class Mixed(Processes):
                 await self.ask(await self.leader(), raft.TransferLeadership(server))
 
     def says(self, server, words):
-        return words in (self.folder / f"log-{server}").read_text()
+        return words in (self.directory / f"log-{server}").read_text()
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tidefs.fs.messages.volumes import (
     SetVolume,
 )
 
-from .live import PATIENCE_S, Metaserver, eventually, until
+from .live import TIMEOUT_S, Metaserver, eventually, until
 from .placing import base_of, chunkservers, numbers, refused, write
 
 
@@ -94,7 +94,7 @@ def create(parent, name):
     return meta.Create(parent, name, Kind.FILE, 0o644, 0, 0, 0, True, False)
 
 
-async def test_what_was_just_deleted_makes_room(server):
+async def test_what_was_just_deleted_makes_space(server):
     client, work, old = await full_of_what_is_deleted(server)
     new = create(work, b"new")
     assert await outcome_of(client, new) is Code.BUSY
@@ -106,7 +106,7 @@ async def test_what_was_just_deleted_makes_room(server):
     await refused(Code.OVER_QUOTA, client.create("more", parent=work))
 
 
-async def test_a_layout_is_given_while_room_is_being_made(server):
+async def test_a_layout_is_given_while_space_is_being_made(server):
     servers = await chunkservers(server, 1)
     client = await server.client()
     work = await volume(client, "work", bytes_max=1 * MIB, copies=1)
@@ -120,7 +120,7 @@ async def test_a_layout_is_given_while_room_is_being_made(server):
 async def test_who_keeps_a_deleted_file_open_holds_nobody_up_for_long(server):
     client, work, _ = await full_of_what_is_deleted(server)
     outcomes = [Code.BUSY]
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while outcomes[-1] is Code.BUSY:
             outcomes.append(await outcome_of(client, create(work, b"new")))
     assert len(outcomes) > 2

@@ -47,7 +47,7 @@ def configured(stage, *options, metaserver, chunkserver):
     cluster = LiveCluster(stage / "cluster")
     cluster.up(*options)
     cluster.down()
-    with (cluster.folder / "cluster.toml").open("a") as file:
+    with (cluster.directory / "cluster.toml").open("a") as file:
         file.write(f'[metaserver]\nmetrics = "127.0.0.1:{metaserver}"\n')
         file.write(f"[chunkserver]\nmetrics = {chunkserver}\n")
     return cluster
@@ -103,17 +103,17 @@ def test_prometheus_scrapes_a_cluster(stage):
     shape = "--metaservers", 3, "--chunkservers", 2, "--replicas", 2
     cluster = configured(stage, *shape, metaserver=ports[0], chunkserver=ports[3])
     cluster.up()
-    call("access", "enable", cluster.folder)  # the endpoints stay without TLS
-    assert cluster_file.read(cluster.folder).secured
-    call("volume", "create", cluster.folder, "v", "--quota", "1GiB", "--files", 1_000)
-    call("quota", "set", cluster.folder, "v", "--user", 0, "--bytes", "1GiB", "--files", 100)
+    call("access", "enable", cluster.directory)  # the endpoints stay without TLS
+    assert cluster_file.read(cluster.directory).secured
+    call("volume", "create", cluster.directory, "v", "--quota", "1GiB", "--files", 1_000)
+    call("quota", "set", cluster.directory, "v", "--user", 0, "--bytes", "1GiB", "--files", 100)
     point = cluster.mount("mnt", "-o", f"metrics={ports[5]},mode=nfs")
     write(point / "v" / "file")
     wait_until(lambda: values(get(ports[5]), "mount_written_bytes_total") == [len(DATA)])
     call("snapshot", "create", point / "v", "first")
     (stage / "disk").mkdir()
-    call("disk", "add", cluster.folder, "chunk-1", stage / "disk")
-    call("backup", "create", cluster.folder, stage / "backup")
+    call("disk", "add", cluster.directory, "chunk-1", stage / "disk")
+    call("backup", "create", cluster.directory, stage / "backup")
 
     with prometheus(stage, own_port, ports) as query:
         wait_until(lambda: len(query("up == 1")) == len(ports))
@@ -139,14 +139,14 @@ def test_prometheus_scrapes_a_cluster(stage):
         used = names_in((SHIPPED / "alerts.yml").read_text())
         assert [name for name in used if not query(name)] == []
 
-        call("maintenance", "start", cluster.folder, "chunk-2", "--force")
+        call("maintenance", "start", cluster.directory, "chunk-2", "--force")
         silenced = "TideFS(ChunkserverDown|ChunksUnderReplicated|ServerDown)"
         wait_until(lambda: not query(f'ALERTS{{alertname=~"{silenced}"}}'))
 
     texts = [get(port) for port in ports if port != ports[4]]
     exported = {line.split()[2] for line in "".join(texts).splitlines() if line[:6] == "# HELP"}
     assert exported == {PREFIX + name for name in HELP}
-    texts.append(call("status", "--metrics", cluster.folder).stdout)
+    texts.append(call("status", "--metrics", cluster.directory).stdout)
     assert set().union(*map(complaints, texts)) == RELEASED_WITH_UNITS
 
 
@@ -155,7 +155,7 @@ def test_status_has_the_storage_metrics(make_cluster):
     os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
 
     def with_one_down():
-        text = call("status", "--metrics", cluster.folder).stdout
+        text = call("status", "--metrics", cluster.directory).stdout
         return text if sorted(values(text, "chunkserver_up")) == [0, 1] else None
 
     text = wait_until(with_one_down)
@@ -185,7 +185,7 @@ def test_ports_in_use_do_not_cost_the_file_system(stage):
         for port in ports:
             others.enter_context(socket.create_server(("127.0.0.1", port)))
         said = cluster.up().stderr
-        said += call("mount", cluster.folder, point, "-o", f"metrics={ports[2]}").stderr
+        said += call("mount", cluster.directory, point, "-o", f"metrics={ports[2]}").stderr
         for who, port in zip(("meta-1", "chunk-1", "the mount"), ports, strict=True):
             assert f"{who} cannot serve metrics at 127.0.0.1:{port} (Address already in" in said
         write(point / "file")
@@ -208,7 +208,7 @@ def has_writes(report):
 def test_top_continues_after_a_failover(make_cluster):
     cluster = make_cluster(metaservers=3)
     path = cluster.mount() / "file"
-    command = [*TIDEFS, "top", cluster.folder, "--json", "--interval", "300ms"]
+    command = [*TIDEFS, "top", cluster.directory, "--json", "--interval", "300ms"]
     with running(command, stdout=subprocess.PIPE) as top:
         (client,) = report_with(top, lambda: write(path), has_writes)["clients"]
         assert client["host"] == socket.gethostname()
@@ -227,9 +227,11 @@ def test_top_continues_after_a_failover(make_cluster):
 
 def test_top_on_a_terminal_and_once(make_cluster):
     cluster = make_cluster()
-    assert "no client is active" in call("top", cluster.folder, "--once", "--interval=100ms").stdout
+    assert (
+        "no client is active" in call("top", cluster.directory, "--once", "--interval=100ms").stdout
+    )
     master, terminal = pty.openpty()
-    command = [*TIDEFS, "top", cluster.folder, "--interval=100ms"]
+    command = [*TIDEFS, "top", cluster.directory, "--interval=100ms"]
     with open(master, "rb", buffering=0) as screen, running(command, stdout=terminal) as top:
         shown = b""
         while shown.count(b"\x1b[H\x1b[J") < 2:
@@ -238,22 +240,22 @@ def test_top_on_a_terminal_and_once(make_cluster):
         assert top.wait() == 0
     os.close(terminal)
     cluster.down()
-    assert call("top", cluster.folder, check=False).returncode == Exit.UNREACHABLE
+    assert call("top", cluster.directory, check=False).returncode == Exit.UNREACHABLE
 
 
 def test_with_release_0_2(stage):
     release = unpack("0.2", stage / "release")
     old, new = LiveCluster(stage / "cluster", release), LiveCluster(stage / "cluster")
     old.up()
-    done = call("status", "--metrics", old.folder)
+    done = call("status", "--metrics", old.directory)
     assert "meta-1 reports no storage or latency metrics: upgrade it" in done.stderr
     assert values(done.stdout, "raft_leads") == [1]
-    assert "upgrade the metaservers" in call("top", old.folder, "--once", check=False).stderr
+    assert "upgrade the metaservers" in call("top", old.directory, "--once", check=False).stderr
     old.down()
     new.up()
-    assert values(old.call("status", "--metrics", old.folder).stdout, "raft_leads") == [1]
+    assert values(old.call("status", "--metrics", old.directory).stdout, "raft_leads") == [1]
     path = old.mount() / "file"
-    command = [*TIDEFS, "top", new.folder, "--json", "--interval", "300ms"]
+    command = [*TIDEFS, "top", new.directory, "--json", "--interval", "300ms"]
     with running(command, stdout=subprocess.PIPE) as top:
         report = report_with(
             top, lambda: write(path), lambda one: one["clients"] and one["unreported_sessions"]

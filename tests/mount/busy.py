@@ -2,9 +2,9 @@
 
     python busy.py FOLDER NAME
 
-Programs with other names may share the folder: each writes its own files, and reads those of all.
-It prints a line after each round. When its standard input ends, it finishes the round and ends.
-Exit code 0: no call has failed, and no byte was wrong.
+Programs with other names may share the directory: each writes its own files, and reads those of
+all. It prints a line after each round. When its standard input ends, it finishes the round and
+ends. Exit code 0: no call has failed, and no byte was wrong.
 """
 
 import os
@@ -38,10 +38,10 @@ def lines(count):
     return b"".join(b"round %d\n" % number for number in range(count))
 
 
-def all_is_there(folder, name, rounds):
-    """Whether a folder has what ``name`` had after so many rounds."""
-    written = {check(folder / f"{name}.{number}") for number in range(min(rounds, FILES))}
-    journal = (folder / f"{name}.journal").read_bytes()
+def all_is_there(directory, name, rounds):
+    """Whether a directory has what ``name`` had after so many rounds."""
+    written = {check(directory / f"{name}.{number}") for number in range(min(rounds, FILES))}
+    journal = (directory / f"{name}.journal").read_bytes()
     return written == set(range(max(0, rounds - FILES), rounds)) and journal == lines(rounds)
 
 
@@ -50,23 +50,23 @@ def is_over():
     return bool(select.select([sys.stdin], [], [], 0)[0])
 
 
-def main(folder, name):
+def main(directory, name):
     """Work until it is over."""
     seen = {}
     number = 0
-    with (folder / f"{name}.journal").open("w+b", buffering=0) as journal:
+    with (directory / f"{name}.journal").open("w+b", buffering=0) as journal:
         while not is_over():
-            unfinished = folder / f"{name}.new"
+            unfinished = directory / f"{name}.new"
             with unfinished.open("wb") as file:
                 file.write(content(name, number))
                 file.flush()
                 os.fsync(file.fileno())
-            unfinished.rename(folder / f"{name}.{number % FILES}")
-            for path in folder.glob(f"*.{number % FILES}"):
+            unfinished.rename(directory / f"{name}.{number % FILES}")
+            for path in directory.glob(f"*.{number % FILES}"):
                 found = check(path)
                 assert found >= seen.get(path, 0), f"{path} is an older one than before"
                 seen[path] = found
-            assert check(folder / f"{name}.{number % FILES}") == number
+            assert check(directory / f"{name}.{number % FILES}") == number
 
             journal.write(b"round %d\n" % number)
             os.fsync(journal.fileno())

@@ -19,7 +19,7 @@ def standing(
     """``SERVERS`` in the module: how many chunkservers there are, and how many copies."""
     chunkservers, replicas = getattr(request.module, "SERVERS", (1, 1))
     stage = Stage(tmp_path_factory.mktemp("standing"))
-    yield Standing(LiveCluster(stage.folder / "cluster").start(chunkservers, replicas))
+    yield Standing(LiveCluster(stage.directory / "cluster").start(chunkservers, replicas))
     stage.close()
 
 

@@ -75,13 +75,13 @@ class Mount:
 
 @contextlib.asynccontextmanager
 async def mounted(
-    folder: Path, file_system: MemoryFileSystem, name: DriverName, *, late: bool = False
+    directory: Path, file_system: MemoryFileSystem, name: DriverName, *, late: bool = False
 ) -> AsyncIterator[Mount]:
-    folder.mkdir(exist_ok=True)  # noqa: ASYNC240 - nothing is mounted there yet
+    directory.mkdir(exist_ok=True)  # noqa: ASYNC240 - nothing is mounted there yet
     served: Any = Late(file_system) if late else file_system
-    place = Place(str(folder), "test", MountOptions(devices=True, suid=True))
+    place = Place(str(directory), "test", MountOptions(devices=True, suid=True))
     driver, caches = open_driver(name, served, place)
-    mount = Mount(file_system, folder, driver, caches)
+    mount = Mount(file_system, directory, driver, caches)
     ended = trio.Event()
 
     async def serve() -> None:
@@ -95,21 +95,21 @@ async def mounted(
                 yield mount
             finally:
                 with trio.CancelScope(shield=True):
-                    await trio.to_thread.run_sync(unmount, folder)
+                    await trio.to_thread.run_sync(unmount, directory)
                     with trio.move_on_after(WAIT_S):
                         await ended.wait()
                     if not ended.is_set():  # a test left something open
                         driver.unmount(detached=True)
     finally:
-        unmount(folder)
+        unmount(directory)
 
 
-def unmount(folder: Path) -> None:
+def unmount(directory: Path) -> None:
     """Take a mount away, used or not. (The driver may be doing the same.)"""
     for words in ([], ["-l"]):
-        if f" {folder} " not in Path("/proc/self/mounts").read_text():
+        if f" {directory} " not in Path("/proc/self/mounts").read_text():
             return
-        subprocess.run(["umount", *words, folder], capture_output=True, check=False)
+        subprocess.run(["umount", *words, directory], capture_output=True, check=False)
 
 
 def errno_of(call: Callable[..., object], *arguments: Any, **more: Any) -> int | None:

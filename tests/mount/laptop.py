@@ -11,16 +11,16 @@ AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
 class Laptop:
     """A machine with a host name of its own, so that its mount uses TCP."""
 
-    def __init__(self, folder, name):
+    def __init__(self, directory, name):
         self.name = name
-        self.folder = folder / name
-        self.point = self.folder / "files"
+        self.directory = directory / name
+        self.point = self.directory / "files"
         self.point.mkdir(parents=True)
 
     def mount(self, release, source, *options):
-        """``tidefs mount`` of a release: a folder, or None for this one."""
+        """``tidefs mount`` of a release: a directory, or None for this one."""
         path = {} if release is None else {"PYTHONPATH": str(release)}
-        homes = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(self.folder))
+        homes = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(self.directory))
         done = subprocess.run(
             [*AS_ANOTHER, self.name, *TIDEFS, "mount", source, self.point, *options],
             env={**os.environ, **homes, **path},

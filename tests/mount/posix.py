@@ -86,15 +86,15 @@ def rename(old, new, flags):
     )
 
 
-def getxattr(path, name, room_bytes):
+def getxattr(path, name, space_bytes):
     """How many bytes it has; as ``failed``."""
-    room = ctypes.create_string_buffer(max(room_bytes, 1))
-    size = _library.getxattr(os.fsencode(path), name.encode(), room, room_bytes)
+    space = ctypes.create_string_buffer(max(space_bytes, 1))
+    size = _library.getxattr(os.fsencode(path), name.encode(), space, space_bytes)
     return _called(size) or size
 
 
-def listxattr(path, room_bytes):
+def listxattr(path, space_bytes):
     """How many bytes the names have; as ``failed``."""
-    room = ctypes.create_string_buffer(max(room_bytes, 1))
-    size = _library.listxattr(os.fsencode(path), room, room_bytes)
+    space = ctypes.create_string_buffer(max(space_bytes, 1))
+    size = _library.listxattr(os.fsencode(path), space, space_bytes)
     return _called(size) or size

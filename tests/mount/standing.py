@@ -7,7 +7,7 @@ from tidefs.tests.conftest import LiveCluster
 
 
 class Standing:
-    """A cluster that all tests of a module use, each in folders of its own."""
+    """A cluster that all tests of a module use, each in directories of its own."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self.cluster = cluster
@@ -15,7 +15,7 @@ class Standing:
         self._names = count()
 
     def pair(self, *options: str) -> tuple[Path, Path]:
-        """A new folder, as two mounts with these options have it; the mounts stay."""
+        """A new directory, as two mounts with these options have it; the mounts stay."""
         if options not in self._mounts:
             names = [f"{where}{len(self._mounts)}" for where in ("here", "there")]
             self._mounts[options] = [self.cluster.mount(name, *options) for name in names]

@@ -23,8 +23,8 @@ def test_each_kind_of_change_is_told(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount()
     work = point / "work"
-    for folder in ("old", "gone/deep", "kept"):
-        (work / folder).mkdir(parents=True)
+    for directory in ("old", "gone/deep", "kept"):
+        (work / directory).mkdir(parents=True)
     for name in ("old/file", "gone/deep/file", "kept/same", "kept/edited", "kept/mode", "moved"):
         (work / name).write_text(name)
     (point / "outside").mkdir()
@@ -75,9 +75,9 @@ def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_co
     copy = tmp_path / "copy"
 
     def change(number):
-        folders = [work, *(path for path in work.rglob("*") if path.is_dir())]
+        directories = [work, *(path for path in work.rglob("*") if path.is_dir())]
         files = [path for path in work.rglob("*") if path.is_file()]
-        place = randomness.choice(folders) / f"{number}"
+        place = randomness.choice(directories) / f"{number}"
         what = randomness.randrange(6)
         if what == 0:
             place.mkdir()
@@ -88,7 +88,7 @@ def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_co
         elif what == 4:
             randomness.choice(files).unlink()
         else:
-            moved = randomness.choice([*files, *folders[1:]])
+            moved = randomness.choice([*files, *directories[1:]])
             if moved not in place.parents:
                 moved.rename(place)
 

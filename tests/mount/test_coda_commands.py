@@ -21,7 +21,7 @@ class Laptop:
     def __init__(self, cluster):
         self.cluster = cluster
         self.name = f"laptop{next(NAMES)}"
-        self.point = cluster.folder.parent / self.name
+        self.point = cluster.directory.parent / self.name
         self.point.mkdir()
         cluster.up()
         (meta,) = (one for one in cluster.status()["servers"] if one["role"] == "metaserver")
@@ -84,7 +84,7 @@ def test_only_a_mount_in_mode_coda_can_be_disconnected(standing, tidefs_command)
     done = tidefs_command("disconnect", point, check=False)
     assert done.returncode == Exit.WRONG
     assert f"{point}: it is mounted in mode strict" in done.stderr
-    done = tidefs_command("disconnect", standing.cluster.folder, check=False)
+    done = tidefs_command("disconnect", standing.cluster.directory, check=False)
     assert done.returncode == Exit.WRONG
     assert "is not in a TideFS mount" in done.stderr
 
@@ -117,7 +117,7 @@ def test_changes_for_one_cluster_are_not_sent_to_another(laptop, embedded):
     laptop.call("disconnect")
     laptop.file.touch()
     laptop.call("umount")
-    done = laptop.mount(source=embedded.folder, check=False)
+    done = laptop.mount(source=embedded.directory, check=False)
     assert done.returncode == Exit.FOREIGN
     assert "1 changes and 0 conflicts of cluster" in done.stderr
     assert "-o cache_dir=" in done.stderr
@@ -128,7 +128,7 @@ def test_changes_for_one_cluster_are_not_sent_to_another(laptop, embedded):
 
 def test_a_volume_with_this_mode_is_mounted_without_servers(laptop):
     laptop.call("umount")
-    laptop.cluster.call("volume", "create", laptop.cluster.folder, "notes", "--mode", "coda")
+    laptop.cluster.call("volume", "create", laptop.cluster.directory, "notes", "--mode", "coda")
     laptop.mount("--volume", "notes")
     laptop.file.write_text("1")
     laptop.call("umount")
@@ -141,10 +141,10 @@ def test_a_volume_with_this_mode_is_mounted_without_servers(laptop):
 def test_only_who_has_mounted_gives_orders():
     machine = Machine()
     try:
-        point = machine.folder / "mnt"
+        point = machine.directory / "mnt"
         machine.user("mkdir", "-p", point)
         words = ["--mode", "coda", "-o", f"cache_dir={point.parent}/cache"]
-        machine.tidefs("mount", *words, machine.folder / "tide", point)
+        machine.tidefs("mount", *words, machine.directory / "tide", point)
         done = machine.tidefs("disconnect", point, by=machine.root, check=False)
         assert done.returncode == Exit.LACKING
         assert f"was mounted by user {USER.pw_uid}" in done.stderr

@@ -1,7 +1,7 @@
 """Every row of the table of conflicts in docs/semantics.md, in both orders, on real mounts.
 
-All rows go through one cut, each case in a folder of its own. Two mounts in mode ``coda`` are cut
-off, change their files and come back, one after the other; a ``strict`` mount is the judge.
+All rows go through one cut, each case in a directory of its own. Two mounts in mode ``coda`` are
+cut off, change their files and come back, one after the other; a ``strict`` mount is the judge.
 """
 
 import json
@@ -22,21 +22,21 @@ CASES = [
     for number, case in enumerate(case for row in ROWS for case in row.cases)
     for order in (0, 1)
 ]
-"""The name of its folder, what happens there, and which of the two machines does what."""
+"""The name of its directory, what happens there, and which of the two machines does what."""
 
 
 class Machine:
-    """What the cases do, as an application does it in a folder of a mount."""
+    """What the cases do, as an application does it in a directory of a mount."""
 
-    def __init__(self, folder):
-        self._folder = folder
+    def __init__(self, directory):
+        self._directory = directory
 
     def play(self, actions):
         for name, *arguments in actions:
             getattr(self, name)(*arguments)
 
     def _at(self, path):
-        return self._folder / path.lstrip("/")
+        return self._directory / path.lstrip("/")
 
     def put(self, path, data, at=0):
         """Write a file in place, or make it."""
@@ -65,11 +65,11 @@ class Machine:
         os.link(self._at(path), self._at(new_path))
 
 
-def tree(folder):
-    """All below a folder: bytes of files, targets of links, None of directories."""
+def tree(directory):
+    """All below a directory: bytes of files, targets of links, None of directories."""
     found = {}
-    for path in folder.rglob("*"):
-        name = f"/{path.relative_to(folder)}"
+    for path in directory.rglob("*"):
+        name = f"/{path.relative_to(directory)}"
         if path.is_symlink():
             found[name] = f"-> {path.readlink()}"
         else:

@@ -27,7 +27,7 @@ mv saved.new saved
 def offline_laptop(cluster, *limits):
     """The directory in the office, a disconnected laptop that has cached it, and its source."""
     cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
-    cluster.call("volume", "create", cluster.folder, "projects")
+    cluster.call("volume", "create", cluster.directory, "projects")
     office = cluster.mount() / "projects"
     if "--path" in limits:
         office /= "part"
@@ -36,8 +36,8 @@ def offline_laptop(cluster, *limits):
         (office / name).write_text(f"{name}\n")
     for path in (office, *office.rglob("*")):
         path.chmod(0o777 if path.is_dir() else 0o666)
-    laptop = Laptop(cluster.folder.parent, "laptop")
-    said = cluster.call("access", "add", cluster.folder, "laptop", *limits).stdout
+    laptop = Laptop(cluster.directory.parent, "laptop")
+    said = cluster.call("access", "add", cluster.directory, "laptop", *limits).stdout
     source = re.search(r"tidefs mount (\S+)", said)[1]
     laptop.mount(None, source, "--mode", "coda")
     assert all(path.read_text() for path in laptop.point.rglob("*") if path.is_file())
@@ -81,10 +81,10 @@ def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch)
     _, laptop, address = offline_laptop(embedded, *VOLUME)
     (laptop.point / "gone" / "file").write_text("a week of work")
     embedded.call("umount", laptop.point)
-    embedded.call("access", "remove", embedded.folder, "laptop")
+    embedded.call("access", "remove", embedded.directory, "laptop")
     with pytest.raises(AssertionError, match=r"(?s)no access.*1 unsent change.*tidefs salvage"):
         laptop.mount(None, address, "--mode", "coda")
-    monkeypatch.setenv("XDG_CACHE_HOME", str(laptop.folder))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(laptop.directory))
     assert embedded.call("salvage", laptop.point, stage / "out").returncode == Exit.OK
     assert (stage / "out" / "files" / "gone" / "file").read_text() == "a week of work"
 
@@ -93,7 +93,7 @@ def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch)
 def test_reconnect_names_the_remedy_after_access_was_removed(embedded):
     _, laptop, _ = offline_laptop(embedded, *VOLUME)
     (laptop.point / "shared").write_text("work")
-    embedded.call("access", "remove", embedded.folder, "laptop")
+    embedded.call("access", "remove", embedded.directory, "laptop")
     done = embedded.call("reconnect", laptop.point, check=False)
     assert (done.returncode, "no server answers" in done.stderr) == (Exit.UNREACHABLE, False)
     assert "with a new token" in done.stderr

@@ -35,7 +35,7 @@ def offline(cluster, *options):
 
 
 def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, stage):
-    call("volume", "create", embedded.folder, "small", "--quota", "1MiB")
+    call("volume", "create", embedded.directory, "small", "--quota", "1MiB")
     (office / "small" / "thesis").write_text("draft")
     point, large = offline(embedded), os.urandom(2 << 20)
     saved = point / "small" / "thesis.tmp"
@@ -50,13 +50,13 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
         assert "everything is sent" not in done.stdout
     for said in (
         call("stats", point).stdout,
-        call("status", embedded.folder).stdout,
+        call("status", embedded.directory).stdout,
         call("umount", point).stderr,
-        call("status", embedded.folder).stdout,
-        call("mount", *CODA, embedded.folder, point).stdout,
+        call("status", embedded.directory).stdout,
+        call("mount", *CODA, embedded.directory, point).stdout,
     ):
         assert said.count("1 refused change") == 1
-    (log,) = embedded.folder.glob("mounts/*laptop.log")
+    (log,) = embedded.directory.glob("mounts/*laptop.log")
     assert f"'{point}/small/thesis'" in log.read_text()
     call("salvage", point, stage / "out")
     exported = stage / "out" / "files" / "small" / "thesis"
@@ -67,7 +67,7 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
 def test_a_missing_command_is_named_when_mounting(embedded, office, stage):
     point = stage / "laptop"
     point.mkdir()
-    done = call("mount", *CODA, "-o", "on_conflict=/nonesuch", embedded.folder, point)
+    done = call("mount", *CODA, "-o", "on_conflict=/nonesuch", embedded.directory, point)
     call("umount", point)
     assert done.stderr.count("/nonesuch is not an executable file") == 1
 
@@ -97,26 +97,26 @@ def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office
     other = stage / "other"
     other.mkdir()
     notice = f"an earlier mount on {point} has 2 unsent changes"
-    assert notice in call("mount", *CODA, embedded.folder, other).stdout
+    assert notice in call("mount", *CODA, embedded.directory, other).stdout
     done = call("reconnect", other, check=False)
     assert (done.returncode, notice in done.stdout) == (Exit.PARTLY, True)
-    assert notice in next(embedded.folder.glob("mounts/*other.log")).read_text()
+    assert notice in next(embedded.directory.glob("mounts/*other.log")).read_text()
 
-    said = call("mount", *CODA, option, embedded.folder, point).stdout
+    said = call("mount", *CODA, option, embedded.directory, point).stdout
     assert "disconnected, as `tidefs disconnect` has ordered" in said
     assert f"the mount on {point} has 2 unsent changes" in call("reconnect", other).stdout
     assert not (office / "notes").exists()
     call("reconnect", point)
     assert (office / "notes").read_text() == "unsent"
     call("umount", point)
-    assert "ordered" not in call("mount", *CODA, option, embedded.folder, point).stdout
+    assert "ordered" not in call("mount", *CODA, option, embedded.directory, point).stdout
     assert "no cache has unsent work" in call("salvage").stdout
 
 
 def test_an_order_is_cancelled_for_a_volume_that_is_not_cached(embedded, office):
     point = offline(embedded)
     call("umount", point)
-    call("volume", "create", embedded.folder, "new")
+    call("volume", "create", embedded.directory, "new")
     (office / "new" / "file").write_text("x")
     embedded.mount("laptop", *CODA, "--volume", "new")
     assert (point / "file").read_text() == "x"
@@ -151,7 +151,7 @@ def test_the_reason_shows_when_changes_cannot_be_sent(embedded, office):
         os.kill(pid, signal.SIGKILL)
     done = call("reconnect", point, check=False)
     assert (done.returncode, "changes cannot be sent (" in done.stderr) == (Exit.UNREACHABLE, True)
-    for command in (("stats", point), ("status", embedded.folder)):
+    for command in (("stats", point), ("status", embedded.directory)):
         assert "changes cannot be sent: " in call(*command, check=False).stdout
     embedded.up()
     call("reconnect", point)
@@ -161,7 +161,7 @@ def test_the_reason_shows_when_changes_cannot_be_sent(embedded, office):
 def test_the_last_release_is_killed_with_an_open_file(embedded, office, stage):
     release, point = unpack(LAST_RELEASE, stage / "release"), stage / "laptop"
     point.mkdir()
-    call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.folder, point, release=release)
+    call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.directory, point, release=release)
     os.listdir(point)
     call("disconnect", point)
     (point / "sent").write_text("by the new command")

@@ -23,13 +23,13 @@ def driver_name():
 @pytest.fixture(scope="module")
 def mounts(tmp_path_factory, _clean_machine):
     """Nobody else sees what is done here, so both of the pair are the same mount."""
-    folder = tmp_path_factory.mktemp("posix")
-    folder.chmod(0o755)
-    stage = Stage(folder)
-    cluster = LiveCluster(folder / "cluster").start()
-    point = cluster.mount("mnt", "-o", f"mode=coda,suid,dev,cache_dir={folder / 'cache'}")
+    directory = tmp_path_factory.mktemp("posix")
+    directory.chmod(0o755)
+    stage = Stage(directory)
+    cluster = LiveCluster(directory / "cluster").start()
+    point = cluster.mount("mnt", "-o", f"mode=coda,suid,dev,cache_dir={directory / 'cache'}")
     os.listdir(point)
     cluster.call("disconnect", point)
-    with contextlib.chdir(folder):
+    with contextlib.chdir(directory):
         yield lambda driver: (Path("mnt"), Path("mnt"))
     stage.close()

@@ -97,7 +97,7 @@ class Desk:
 @pytest.fixture(scope="module")
 def mounts(standing):
     cluster = standing.cluster
-    cache = f"cache_dir={cluster.folder.parent / 'cache'}"
+    cache = f"cache_dir={cluster.directory.parent / 'cache'}"
     return cluster.mount("laptop", "--mode", "coda", "-o", cache), cluster.mount("office")
 
 
@@ -297,7 +297,7 @@ def test_messages_about_moves_links_and_wrong_arguments(desk):
 
 def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
-    cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")
+    cluster.call("volume", "create", cluster.directory, name, "--quota", "1MiB")
     desk.here, desk.there = desk.point / name, desk.there.parent / name
     write(desk.there, "base", "old", "edited")
     desk.leave()
@@ -308,7 +308,7 @@ def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     for name_refused in ("old", "new"):
         assert "quota" in desk.resolve(listed[name_refused], "ours", code=1)
     assert contents(desk.there) == contents(desk.here) == before
-    cluster.call("volume", "set", cluster.folder, name, "--quota", "none")
+    cluster.call("volume", "set", cluster.directory, name, "--quota", "none")
     write(desk.there, "later", "edited")
     assert "has changed since" in desk.resolve(listed["edited"], "ours", code=1)
     assert listed["edited"]["file"] in desk.resolve(listed["edited"], "both")
@@ -352,8 +352,8 @@ def check_new_inodes(directory):
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, is_offline):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
-    cluster.call("volume", "create", cluster.folder, name)
-    quota = ("quota", "set", cluster.folder, name, "--user", USER.pw_uid, "--files")
+    cluster.call("volume", "create", cluster.directory, name)
+    quota = ("quota", "set", cluster.directory, name, "--user", USER.pw_uid, "--files")
     desk.here, desk.there = desk.point / name, desk.there.parent / name
     desk.there.chmod(0o777)
     as_user("echo base > first", desk.there)
@@ -451,7 +451,7 @@ def test_a_database_that_was_opened_since_is_not_mixed_with_its_journal(desk):
 
 def test_a_refused_save_is_sent_to_the_saved_file(desk, standing):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
-    cluster.call("volume", "create", cluster.folder, name, "--quota", "1MiB")
+    cluster.call("volume", "create", cluster.directory, name, "--quota", "1MiB")
     desk.here, desk.there = desk.point / name, desk.there.parent / name
     write(desk.there, "base", "backup", "renamed")
     desk.leave()
@@ -460,17 +460,17 @@ def test_a_refused_save_is_sent_to_the_saved_file(desk, standing):
     write(desk.here, LARGE, "temporary")
     (desk.here / "temporary").rename(desk.here / "renamed")
     desk.come_back()
-    cluster.call("volume", "set", cluster.folder, name, "--quota", "none")
+    cluster.call("volume", "set", cluster.directory, name, "--quota", "none")
     desk.resolve("all", "ours")
     desk.check({"backup": LARGE, "renamed": LARGE})
 
 
 def test_a_mount_of_one_volume_with_limited_access(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    embedded.call("volume", "create", embedded.folder, "projects")
+    embedded.call("volume", "create", embedded.directory, "projects")
     there = embedded.mount() / "projects"
-    said = embedded.call("access", "add", embedded.folder, "laptop", "--volume", "projects")
-    laptop = Laptop(embedded.folder.parent, "laptop")
+    said = embedded.call("access", "add", embedded.directory, "laptop", "--volume", "projects")
+    laptop = Laptop(embedded.directory.parent, "laptop")
     laptop.mount(None, re.search(r"tidefs mount (\S+)", said.stdout)[1], "--mode", "coda")
     desk = Desk(laptop.point, laptop.point, there)
     write(there, "base", "h1")
@@ -484,11 +484,11 @@ def test_a_mount_of_one_volume_with_limited_access(embedded):
 
 def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(make_cluster, stage):
     cluster = make_cluster()
-    released = LiveCluster(cluster.folder, unpack("0.2", stage / "release"))
+    released = LiveCluster(cluster.directory, unpack("0.2", stage / "release"))
     options = "--mode", "coda", "-o", f"cache_dir={stage / 'cache'}"
     there, here = cluster.mount("office"), released.mount("laptop", *options)
     desk = Desk(here, here, there)
-    cluster.call("volume", "create", cluster.folder, "v", "--quota", "1MiB")
+    cluster.call("volume", "create", cluster.directory, "v", "--quota", "1MiB")
     both = "ours", "theirs", "edited", LATIN, "a/moved"
     write(there, "base", *both, "removed", "unsent", "v/refused")
     desk.leave()
@@ -506,7 +506,7 @@ def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(make_cluster, stage
     write(there, "later", "unsent", "edited")
     (there / "a").rename(there / "b")
     write(there, "unrelated", "a/moved")
-    cluster.call("volume", "set", cluster.folder, "v", "--quota", "none")
+    cluster.call("volume", "set", cluster.directory, "v", "--quota", "none")
     cluster.mount("laptop", *options)
     listed = desk.come_back()
     assert listed.keys() == {*old, "unsent"}

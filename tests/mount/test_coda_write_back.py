@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.mount.test_promises import client_pids, kill_and_wait
+from tidefs.tests.mount.test_guarantees import client_pids, kill_and_wait
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -17,21 +17,21 @@ def content(number):
     return b"%d\n" % number * (1 if number % 3 else 10_000)
 
 
-def unpack(folder):
+def unpack(directory):
     for number in range(FILES):
-        (folder / "new").write_bytes(content(number))
-        (folder / "new").rename(folder / f"file{number}")
+        (directory / "new").write_bytes(content(number))
+        (directory / "new").rename(directory / f"file{number}")
 
 
-def is_all_there(folder):
+def is_all_there(directory):
     names = [f"file{number}" for number in range(FILES)]
-    if not folder.exists() or sorted(os.listdir(folder)) != sorted(names):
+    if not directory.exists() or sorted(os.listdir(directory)) != sorted(names):
         return False
-    return all((folder / name).read_bytes() == content(at) for at, name in enumerate(names))
+    return all((directory / name).read_bytes() == content(at) for at, name in enumerate(names))
 
 
-def sync(folder):
-    descriptor = os.open(folder, os.O_RDONLY)
+def sync(directory):
+    descriptor = os.open(directory, os.O_RDONLY)
     os.fsync(descriptor)
     os.close(descriptor)
 

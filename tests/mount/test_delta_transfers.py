@@ -21,7 +21,7 @@ def test_a_save_by_rename(servers, stage):
     starter.up("--chunkservers", 2, "--replicas", 2, "--address", "127.0.0.1")
     writer, reader = Laptop(stage, "writer"), Laptop(stage, "reader")
     for laptop in (writer, reader):
-        said = starter.call("access", "add", cluster.folder, laptop.name).stdout
+        said = starter.call("access", "add", cluster.directory, laptop.name).stdout
         laptop.mount(None, re.search(r"tidefs mount (\S+)", said)[1], "--mode", "coda")
     content = random.Random(1).randbytes(12 * MIB)
     for version in (content, content[:MIB] + b"inserted" + content[MIB:]):
@@ -40,7 +40,7 @@ def test_a_save_by_rename(servers, stage):
 
 def test_a_sparse_file_is_made_offline_and_sent_after_a_restart(make_cluster):
     cluster, size = make_cluster(), 1 << 40
-    options = ("--mode", "coda", "-o", f"cache_dir={cluster.folder.parent / 'cache'}")
+    options = ("--mode", "coda", "-o", f"cache_dir={cluster.directory.parent / 'cache'}")
     point = cluster.mount("laptop", *options)
     os.listdir(point)
     cluster.call("disconnect", point)

@@ -1,6 +1,7 @@
-"""Threads that change names in one folder while another mount does: nobody waits for time to pass.
+"""Threads that change names in one directory while another mount does: nobody waits for time to
+pass.
 
-The kernel is real; the other mount is a task that has it forget the folder again and again.
+The kernel is real; the other mount is a task that has it forget the directory again and again.
 """
 
 import threading
@@ -14,7 +15,7 @@ import trio
 from tidefs.client.fuse import invalidation
 from tidefs.client.fuse.callers import DirectoryHolders
 from tidefs.client.options import DriverName
-from tidefs.client.vfs.interface import Known, PromisedCaches
+from tidefs.client.vfs.interface import Known, LeasedCaches
 from tidefs.tests.mount.drivers import Mount, mounted, needs_fuse
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem, Node
 
@@ -34,28 +35,28 @@ pytestmark = [
 
 LONG_MS = 100_000
 THREADS = 4
-PATIENCE_S = 100
-DOOR_PATIENCE_MS = 5_000
+TIMEOUT_S = 100
+DOOR_TIMEOUT_MS = 5_000
 """So long nobody waits for a thread that has just no CPU."""
 
 
 class Promising(MemoryFileSystem):
     """The kernel believes what it is told, as far as it may."""
 
-    promises: PromisedCaches
+    leases: LeasedCaches
 
     def known(self, node: Node) -> Known:
-        folder, attributes = node.parent.inode, node.attributes()
-        believes = self.promises.may_believe_attributes(node.inode, attributes.data_version)
-        named = self.promises.may_believe_names(folder)
+        directory, attributes = node.parent.inode, node.attributes()
+        believes = self.leases.may_believe_attributes(node.inode, attributes.data_version)
+        named = self.leases.may_believe_names(directory)
         return Known(attributes, LONG_MS * believes, LONG_MS * named)
 
 
 @pytest.fixture
 def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Has one entry for each time that somebody's patience ran out."""
-    usual_ms = invalidation.KERNEL_DOOR_PATIENCE_MS
-    monkeypatch.setattr(invalidation, "KERNEL_DOOR_PATIENCE_MS", DOOR_PATIENCE_MS)
+    usual_ms = invalidation.KERNEL_DOOR_TIMEOUT_MS
+    monkeypatch.setattr(invalidation, "KERNEL_DOOR_TIMEOUT_MS", DOOR_TIMEOUT_MS)
     waits: list[int] = []
     wait = invalidation._Door.wait
 
@@ -64,7 +65,7 @@ def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         if not doubted.is_set():
             waits.append(1)
         if len(waits) >= THREADS:  # the test has failed, and is to end soon
-            monkeypatch.setattr(invalidation, "KERNEL_DOOR_PATIENCE_MS", usual_ms)
+            monkeypatch.setattr(invalidation, "KERNEL_DOOR_TIMEOUT_MS", usual_ms)
 
     monkeypatch.setattr(invalidation._Door, "wait", waited)
     return waits
@@ -74,8 +75,8 @@ def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 async def mount(tmp_path: Path) -> AsyncIterator[Mount]:
     vfs = Promising()
     async with mounted(tmp_path / "mnt", vfs, DriverName.KERNEL) as mount:
-        assert mount.caches.promises is not None
-        vfs.promises = mount.caches.promises
+        assert mount.caches.leases is not None
+        vfs.leases = mount.caches.leases
         yield mount
 
 
@@ -89,19 +90,19 @@ def work(path: Path, rounds: int) -> None:
         done.unlink()
 
 
-async def forget_again_and_again(promises: PromisedCaches, inode: int) -> None:
+async def forget_again_and_again(leases: LeasedCaches, inode: int) -> None:
     while True:
-        forgotten = promises.forget([inode])
+        forgotten = leases.forget([inode])
         if forgotten is not None:
             await forgotten
         await trio.sleep(0.001)
 
 
 async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
-    """Do it in some threads while the folder is forgotten."""
+    """Do it in some threads while the directory is forgotten."""
     async with trio.open_nursery() as others:
-        assert mount.caches.promises is not None
-        others.start_soon(forget_again_and_again, mount.caches.promises, 1)
+        assert mount.caches.leases is not None
+        others.start_soon(forget_again_and_again, mount.caches.leases, 1)
         async with trio.open_nursery() as workers:
             for _ in range(THREADS):
                 workers.start_soon(mount.run, act)
@@ -111,7 +112,7 @@ async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
 async def test_who_changes_names_is_not_taken_for_who_comes(
     mount: Mount, in_vain: list[int]
 ) -> None:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await beside(mount, partial(work, rounds=20))
     assert len(in_vain) < THREADS, "at first it is not known how this kernel shows who comes"
 
@@ -128,7 +129,7 @@ class Asked(MemoryFileSystem):
 
     def getattr(self, inode: int, handle: int | None) -> Known:
         if self.thread:
-            seen, until_s = None, time.monotonic() + PATIENCE_S / 10
+            seen, until_s = None, time.monotonic() + TIMEOUT_S / 10
             while seen is None and time.monotonic() < until_s:  # it may not sleep yet
                 seen = self.holders.may_hold(self.thread)
             self.seen.append(seen)

@@ -71,9 +71,9 @@ async def test_data_comes_back_and_truncation(mount: Mount) -> None:
             os.fsync(opened.fileno())
             os.fdatasync(opened.fileno())
         assert file.read_bytes() == content[:1000] + bytes(3990) + b"tail" + bytes(6)
-        folder = os.open(path, os.O_RDONLY)
-        os.fsync(folder)
-        os.close(folder)
+        directory = os.open(path, os.O_RDONLY)
+        os.fsync(directory)
+        os.close(directory)
 
     await mount.run(work)
     calls = mount.file_system.calls
@@ -234,8 +234,8 @@ async def test_dot_and_dotdot_have_the_right_inodes(mount: Mount) -> None:
 
     inner = (await mount.run(work)).split()
     found = dict(zip(inner[1::2], inner[::2], strict=True))
-    folder = mount.file_system.root.names[b"folder"][1]
-    assert found == {".": str(folder.names[b"inner"][1].inode), "..": str(folder.inode)}
+    directory = mount.file_system.root.names[b"folder"][1]
+    assert found == {".": str(directory.names[b"inner"][1].inode), "..": str(directory.inode)}
 
 
 async def test_who_asks_is_told(mount: Mount) -> None:

@@ -136,7 +136,7 @@ async def test_a_lock_of_an_open_file_description(mount: Mount) -> None:
 async def test_who_waits_for_a_lock_gets_it_and_a_signal_interrupts(
     mount: Mount, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dispatch, "INTERRUPT_PATIENCE_MS", 3_600_000)  # not for locks
+    monkeypatch.setattr(dispatch, "INTERRUPT_TIMEOUT_MS", 3_600_000)  # not for locks
     script = f"""
 import signal
 def told(*_): raise SystemExit("interrupted")
@@ -203,7 +203,7 @@ async def test_only_who_dies_of_a_signal_ends_what_the_servers_do_not_answer(
         while not hung:
             await trio.lowlevel.checkpoint()
         monkeypatch.setattr(dispatch, "INTERRUPT_CHECK_MS", 1)
-        monkeypatch.setattr(dispatch, "INTERRUPT_PATIENCE_MS", 0)
+        monkeypatch.setattr(dispatch, "INTERRUPT_TIMEOUT_MS", 0)
         looked: list[bool] = []
 
         def look(thread: int) -> bool:
@@ -385,7 +385,7 @@ async def test_who_writes_takes_set_user_id_away(mount: Mount) -> None:
 
 
 def as_somebody(path: Path, script: str) -> None:
-    """Run a script in a folder, as an ordinary user (who may not read this interpreter)."""
+    """Run a script in a directory, as an ordinary user (who may not read this interpreter)."""
     script = f"import os; os.setgroups([]); os.setgid(567); os.setuid(1234); {script}"
     subprocess.run([sys.executable, "-c", script], cwd=path, check=True)
 
@@ -491,11 +491,11 @@ async def test_files_are_opened_by_handle(tmp_path: Path, driver_name: DriverNam
             buffer = (c_int * 34).from_buffer_copy(handle)
             where = os.fsencode(path / "folder" / "file")
             assert libc_errno("name_to_handle_at", AT_FDCWD, where, buffer, (c_int * 1)(), 0) == 0
-            with opened_folder(path) as folder:
+            with opened_directory(path) as directory:
                 import ctypes  # noqa: PLC0415
 
                 libc = ctypes.CDLL(None, use_errno=True)
-                file = libc.open_by_handle_at(folder, buffer, os.O_RDONLY)
+                file = libc.open_by_handle_at(directory, buffer, os.O_RDONLY)
                 assert file >= 0, os.strerror(ctypes.get_errno())
                 assert os.read(file, 100) == b"found"
                 os.close(file)
@@ -504,7 +504,7 @@ async def test_files_are_opened_by_handle(tmp_path: Path, driver_name: DriverNam
 
 
 @contextlib.contextmanager
-def opened_folder(path: Path) -> Iterator[int]:
+def opened_directory(path: Path) -> Iterator[int]:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield descriptor
@@ -589,9 +589,9 @@ async def test_it_ends_though_a_notice_waits_for_a_request(tmp_path: Path) -> No
             failed: list[int | None] = []
             makers: list[int] = []
 
-            def make_in_thread(folder: Path) -> int | None:
+            def make_in_thread(directory: Path) -> int | None:
                 makers.append(threading.get_native_id())
-                return errno_of(folder.mkdir)
+                return errno_of(directory.mkdir)
 
             async def make(name: str) -> None:
                 failed.append(await mount.run(lambda path: make_in_thread(path / name)))

@@ -37,7 +37,7 @@ def test_it_equals_du_at_once_and_explains_what_it_cannot_measure(embedded, mode
     ]
 
     embedded.call("snapshot", "create", top, "one")
-    others = (top / ".snapshots" / "one", top / "missing", embedded.folder)
+    others = (top / ".snapshots" / "one", top / "missing", embedded.directory)
     done = embedded.call("du", *others, top / "a", top / "b" / "open", check=False)
     assert done.returncode == 1
     assert [line.split()[:6] for line in done.stdout.splitlines()[1:]] == [

@@ -14,11 +14,11 @@ MIB = 1 << 20
 @pytest.fixture
 def small_disk(stage):
     """A file system of 200 MiB, for a cluster to fill."""
-    folder = stage / "disk"
-    folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", folder], check=True)
-    yield folder
-    subprocess.run(["umount", "-l", folder], check=True)
+    directory = stage / "disk"
+    directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", directory], check=True)
+    yield directory
+    subprocess.run(["umount", "-l", directory], check=True)
 
 
 @pytest.mark.smoke
@@ -37,7 +37,7 @@ def test_a_full_disk_refuses_writes_and_recovers(small_disk, stage, tidefs_comma
 
     (point / "big").unlink()
     content = os.urandom(20 * MIB)
-    write_when_there_is_room(point / "again", content)
+    write_when_there_is_space(point / "again", content)
     assert (point / "again").read_bytes() == content
     tidefs_command("umount", point)
     tidefs_command("mount", cluster, point)
@@ -57,13 +57,13 @@ def fill(path):
             handle.write(os.urandom(MIB))
 
 
-def write_when_there_is_room(path, content):
+def write_when_there_is_space(path, content):
     """What was deleted is reclaimed soon after, not at once; the test's time-out ends the wait."""
-    room = False
-    while not room:
+    space = False
+    while not space:
         try:
             path.write_bytes(content)
-            room = True
+            space = True
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise

@@ -35,13 +35,13 @@ def handle_of(path: Path) -> ctypes.Array[ctypes.c_char]:
 
 def open_by_handle(mount: Path, handle: ctypes.Array[ctypes.c_char], flags: int) -> int:
     """open_by_handle_at(2)."""
-    folder = os.open(mount, os.O_RDONLY | os.O_DIRECTORY)
+    directory = os.open(mount, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        descriptor: int = LIBC.open_by_handle_at(folder, handle, flags)
+        descriptor: int = LIBC.open_by_handle_at(directory, handle, flags)
         assert descriptor >= 0, os.strerror(ctypes.get_errno())
         return descriptor
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "afs", "uncached"])
@@ -52,7 +52,7 @@ def test_the_kernel_finds_again_what_it_forgot(standing: Standing, mode: str) ->
     (there / "folder" / "link").symlink_to("file")
     for known in (here, here / "folder"):
         os.listdir(known)  # opendir(3) asks, also where names are believed for a while
-    file, folder = handle_of(here / "folder" / "file"), handle_of(here / "folder")
+    file, directory = handle_of(here / "folder" / "file"), handle_of(here / "folder")
     link = handle_of(here / "folder" / "link")
     for _ in range(2):
         have_it_forgotten(here)
@@ -64,7 +64,7 @@ def test_the_kernel_finds_again_what_it_forgot(standing: Standing, mode: str) ->
     assert os.readlink("", dir_fd=descriptor) == "file"
     os.close(descriptor)
     have_it_forgotten(here)
-    descriptor = open_by_handle(here, folder, os.O_RDONLY)
+    descriptor = open_by_handle(here, directory, os.O_RDONLY)
     assert sorted(os.listdir(descriptor)) == ["file", "link"]
     os.close(descriptor)
 

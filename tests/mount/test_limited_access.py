@@ -33,10 +33,10 @@ rm needless
 LARGE = "".join(f"{number}\n" for number in range(1, 200_001)) + "more\n"
 
 
-def as_user(script, folder):
+def as_user(script, directory):
     who = {"user": USER.pw_uid, "group": USER.pw_gid, "extra_groups": []}
     done = subprocess.run(
-        ["sh", "-ec", script], cwd=folder, capture_output=True, text=True, check=False, **who
+        ["sh", "-ec", script], cwd=directory, capture_output=True, text=True, check=False, **who
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -45,7 +45,7 @@ def as_user(script, folder):
 @pytest.fixture
 def cluster(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    embedded.call("volume", "create", embedded.folder, "projects")
+    embedded.call("volume", "create", embedded.directory, "projects")
     return embedded
 
 
@@ -63,8 +63,10 @@ def projects(cluster):
 
 
 def let_in(cluster, mode, *limits):
-    laptop = Laptop(cluster.folder.parent, "laptop")
-    said = cluster.call("access", "add", cluster.folder, "laptop", "--volume", "projects", *limits)
+    laptop = Laptop(cluster.directory.parent, "laptop")
+    said = cluster.call(
+        "access", "add", cluster.directory, "laptop", "--volume", "projects", *limits
+    )
     laptop.mount(None, re.search(r"tidefs mount (\S+)", said.stdout)[1], "--mode", mode)
     return laptop.point
 
@@ -147,9 +149,9 @@ def web(cluster, projects):
 
 
 def let_into_web(cluster, mode, *limits):
-    laptop = Laptop(cluster.folder.parent, "laptop")
+    laptop = Laptop(cluster.directory.parent, "laptop")
     path = "/projects/private/web"
-    said = cluster.call("access", "add", cluster.folder, "laptop", "--path", path, *limits)
+    said = cluster.call("access", "add", cluster.directory, "laptop", "--path", path, *limits)
     laptop.mount(None, re.search(r"tidefs mount (\S+)", said.stdout)[1], "--mode", mode)
     return laptop.point
 
@@ -158,7 +160,8 @@ def test_a_machine_works_in_its_directory_while_others_move_things(cluster, proj
     point = let_into_web(cluster, "strict", "--user", USER.pw_name)
     web = web.rename(projects / "site")
     assert (
-        "directory /projects/site, as user" in cluster.call("access", "list", cluster.folder).stdout
+        "directory /projects/site, as user"
+        in cluster.call("access", "list", cluster.directory).stdout
     )
     as_user(WORK, point)
     check_work(web)
@@ -209,6 +212,6 @@ def test_a_path_that_is_no_directory_is_refused(cluster, projects):
         (["--path", ""], "is empty"),
         (["--path", "/projects", "--volume", "projects"], "either"),
     ):
-        done = cluster.call("access", "add", cluster.folder, "laptop", *options, check=False)
+        done = cluster.call("access", "add", cluster.directory, "laptop", *options, check=False)
         assert done.returncode
         assert words in done.stderr

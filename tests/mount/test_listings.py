@@ -30,24 +30,24 @@ def pair(standing, driver_name):
     return [place / "folder" for place in places]
 
 
-def make_files(folder, count=ENTRIES):
+def make_files(directory, count=ENTRIES):
     names = {f"file-{at}" for at in range(count)}
     for name in names:
-        os.close(os.open(folder / name, os.O_CREAT))
+        os.close(os.open(directory / name, os.O_CREAT))
     return names
 
 
-def listed(folder):
+def listed(directory):
     """The names, once each."""
-    found = os.listdir(folder)
+    found = os.listdir(directory)
     names = set(found)
     assert len(found) == len(names)
     return names
 
 
-def have_the_kernel_keep_it(folder):
+def have_the_kernel_keep_it(directory):
     for _ in range(3):
-        listed(folder)
+        listed(directory)
 
 
 def test_what_another_mount_did_is_seen_at_the_next_opendir(pair):
@@ -72,16 +72,16 @@ def test_what_this_mount_did_is_seen_at_rewinddir(pair):
     here, _ = pair
     names = make_files(here)
     have_the_kernel_keep_it(here)
-    folder = os.open(here, os.O_RDONLY)
+    directory = os.open(here, os.O_RDONLY)
     for at in range(3):
-        assert listed(folder) == names  # os.listdir() rewinds a descriptor
+        assert listed(directory) == names  # os.listdir() rewinds a descriptor
         (here / f"more-{at}").touch()
         names.add(f"more-{at}")
-        assert listed(folder) == names
+        assert listed(directory) == names
         (here / f"file-{at}").unlink()
         names.remove(f"file-{at}")
-        assert listed(folder) == names
-    os.close(folder)
+        assert listed(directory) == names
+    os.close(directory)
 
 
 def by_a_name_that_is_not_there(here, there, at):
@@ -104,14 +104,14 @@ def test_what_is_known_of_another_mount_is_seen_at_rewinddir(pair, learn):
     (there.parent / "sibling").mkdir()
     listed(here.parent / "sibling")
     have_the_kernel_keep_it(here)
-    folder = os.open(here, os.O_RDONLY)
+    directory = os.open(here, os.O_RDONLY)
     for at in range(3):
-        assert listed(folder) == names
+        assert listed(directory) == names
         (there / f"more-{at}").touch()
         names.add(f"more-{at}")
         learn(here, there, at)
-        assert listed(folder) == names
-    os.close(folder)
+        assert listed(directory) == names
+    os.close(directory)
 
 
 def test_removing_what_a_kept_listing_shows(pair):
@@ -162,9 +162,9 @@ NAME_AT = 19
 
 
 @contextmanager
-def stream(folder):
+def stream(directory):
     """A directory stream, which os.scandir() does not show."""
-    opened = LIBC.opendir(os.fsencode(folder))
+    opened = LIBC.opendir(os.fsencode(directory))
     assert opened, os.strerror(ctypes.get_errno())
     yield opened
     LIBC.closedir(opened)
@@ -210,9 +210,9 @@ def test_seekdir_asks_for_what_is_known_no_more(pair):
         assert pages_asked_for(here) == before
 
 
-def pages_asked_for(folder):
+def pages_asked_for(directory):
     """Of the servers, so far."""
-    told = json.loads(os.getxattr(folder, "user.tidefs.stats"))
+    told = json.loads(os.getxattr(directory, "user.tidefs.stats"))
     return told["round_trips"].get("ReadDirectory", 0)
 
 

@@ -100,7 +100,7 @@ def until_queued(cluster: LiveCluster, locker: Locker) -> None:
     queued = False
     while not queued:
         assert locker.still_waits()
-        told = cluster.call("locks", cluster.folder, "--json", check=False)
+        told = cluster.call("locks", cluster.directory, "--json", check=False)
         locks = json.loads(told.stdout)["locks"] if told.returncode == 0 else []
         waiting = [one["pid"] for one in locks if one["state"] == "waiting"]
         queued = locker.process.pid in waiting

@@ -18,25 +18,25 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 def short_days(stage):
     """Release 0.1, whose metaservers forget the log of a live client that has not used it for a
     day. The day is shortened to a millisecond."""
-    folder = unpack(FIRST_RELEASE, stage / "first-release")
-    limits = folder / "tidefs/fs/limits.py"
+    directory = unpack(FIRST_RELEASE, stage / "first-release")
+    limits = directory / "tidefs/fs/limits.py"
     text = limits.read_text()
     assert "MODLOG_KEPT_MS = 24 * 3_600_000" in text
     limits.write_text(text.replace("MODLOG_KEPT_MS = 24 * 3_600_000", "MODLOG_KEPT_MS = 1"))
-    return folder
+    return directory
 
 
 def test_a_mount_that_changed_nothing_for_a_day_loses_nothing(stage, short_days):
     servers = LiveCluster(stage / "cluster", short_days)
     servers.up()
-    here = LiveCluster(servers.folder)
+    here = LiveCluster(servers.directory)
     mount = here.mount()
     (mount / "folder").mkdir()
-    for number in range(20):  # now this mount has the folder for itself
+    for number in range(20):  # now this mount has the directory for itself
         (mount / "folder" / f"before{number}").write_bytes(b"before")
     kept = (mount / "folder" / "before0").open("r+b")
     os.fsync(kept.fileno())
-    here.call("volume", "list", here.folder)  # somebody comes, and goes
+    here.call("volume", "list", here.directory)  # somebody comes, and goes
     kept.write(b"after!")
     kept.flush()
     for number in range(200):
@@ -58,10 +58,10 @@ def test_files_may_be_closed_and_removed_while_they_are_told_of(make_cluster):
     over = threading.Event()
 
     def sync():
-        folder = os.open(mount, os.O_RDONLY)
+        directory = os.open(mount, os.O_RDONLY)
         while not over.is_set():
-            os.fsync(folder)
-        os.close(folder)
+            os.fsync(directory)
+        os.close(directory)
 
     syncing = threading.Thread(target=sync)
     syncing.start()
@@ -81,7 +81,7 @@ def test_files_may_be_closed_and_removed_while_they_are_told_of(make_cluster):
 def test_a_close_says_that_the_quota_is_used_up(make_cluster, tidefs_command, wait_until):
     """Mail is appended under a lock of fcntl(2), as its deliverers do."""
     cluster = make_cluster()
-    tidefs_command("volume", "create", cluster.folder, "post", "--quota", "100KiB")
+    tidefs_command("volume", "create", cluster.directory, "post", "--quota", "100KiB")
     mount = cluster.mount("mnt", "--mode", "nfs")
     mailbox = os.open(mount / "post" / "mbox", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     fcntl.lockf(mailbox, fcntl.LOCK_EX)

@@ -45,12 +45,12 @@ def other(own):
 def volumes(standing):
     """Named as their modes."""
     for mode in ("strict", "nfs"):
-        call("volume", "create", standing.cluster.folder, mode, "--mode", mode)
+        call("volume", "create", standing.cluster.directory, mode, "--mode", mode)
 
 
 @pytest.fixture
 def mounts(standing, volumes, own):
-    """A new folder on two mounts for which nobody has named a mode."""
+    """A new directory on two mounts for which nobody has named a mode."""
     return standing.pair("--volume", own)
 
 
@@ -147,9 +147,9 @@ def test_what_is_open_stays_in_its_mode(mounts, own, other):
 def test_between_two_modes_it_is_as_between_two_file_systems(mounts, other):
     one = mounts[0]
     inside, outside = one / "inside", one / "outside"
-    for folder in (inside, outside):
-        folder.mkdir()
-        (folder / "file").write_bytes(folder.name.encode() * 1000)
+    for directory in (inside, outside):
+        directory.mkdir()
+        (directory / "file").write_bytes(directory.name.encode() * 1000)
     give(inside, other)
     for source, target in ((inside, outside), (outside, inside)):
         assert errno_of(os.rename, source / "file", target / "moved") == errno.EXDEV
@@ -237,7 +237,7 @@ def test_wrong_values_and_wrong_users(mounts, own, other):
 
 def test_a_volume_has_its_mode_also_within_the_tree(make_cluster, tidefs_command):
     cluster = make_cluster()
-    tidefs_command("volume", "create", cluster.folder, "work", "--mode", "nfs")
+    tidefs_command("volume", "create", cluster.directory, "work", "--mode", "nfs")
     tree = cluster.mount("tree")
     assert (mode_of(tree), mode_of(tree / "work")) == ("strict", "nfs")
     give(tree / "work", "uncached")

@@ -56,10 +56,10 @@ class SmallMeta(FakeMeta):
     """Real sockets; an empty root, in which files can be made that are soon forgotten. It promises
     nothing, which `nfs` mounts do not ask for."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         super().__init__(None, "localhost", view=Group())  # type: ignore[arg-type]
         self.view.elect(self)
-        self.address = f"unix:{folder}/meta"
+        self.address = f"unix:{directory}/meta"
 
     async def run(self) -> None:
         ports = Ports(RealClock(), RealRandomness(), None, RealNetwork())  # type: ignore[arg-type]
@@ -90,11 +90,11 @@ class SmallMeta(FakeMeta):
 
 @pytest.fixture
 def point(tmp_path: Path) -> Any:
-    folder = tmp_path / "mnt"
-    folder.mkdir()
-    yield folder
-    while mountinfo.mount_at(str(folder)):
-        subprocess.run(["umount", "-l", folder], check=True)
+    directory = tmp_path / "mnt"
+    directory.mkdir()
+    yield directory
+    while mountinfo.mount_at(str(directory)):
+        subprocess.run(["umount", "-l", directory], check=True)
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ def last_release(request, tmp_path_factory):
 def releases(request, last_release, tmp_path_factory, _clean_machine):
     """One cluster, as the last release and as this one see it; either of them has started it."""
     stage = Stage(tmp_path_factory.mktemp("neighbours"))
-    last, this = (LiveCluster(stage.folder / "cluster", one) for one in (last_release, None))
+    last, this = (LiveCluster(stage.directory / "cluster", one) for one in (last_release, None))
     starter = last if request.param == "last servers" else this
     starter.up("--chunkservers", 2, "--replicas", 2)
     yield last, this
@@ -40,10 +40,10 @@ def test_mounts_of_both_releases_share_files(releases, mode):
         one.mount(f"{mode}-{name}", "--mode", mode)
         for one, name in zip(releases, ("last", "this"), strict=True)
     ]
-    folder = f"folder-{mode}"
-    (mounts[0] / folder).mkdir()
+    directory = f"folder-{mode}"
+    (mounts[0] / directory).mkdir()
     for here, there in (mounts, mounts[::-1]):
-        work_together(here / folder, there / folder)
+        work_together(here / directory, there / directory)
     for one, mount in zip(releases, mounts, strict=True):
         one.umount(mount)
 
@@ -82,7 +82,7 @@ def work_together(here, there):
 
 
 def read(path):
-    """The bytes of a file whose folder is looked at first: what is remembered of names may be
+    """The bytes of a file whose directory is looked at first: what is remembered of names may be
     seconds old in some modes, and opendir(3) asks."""
     assert path.name in os.listdir(path.parent)
     return path.read_bytes()
@@ -120,7 +120,7 @@ def test_metaservers_are_replaced_one_by_one(last_release, stage, wait_until):
         wait_until(same)
 
     def same():
-        said = this.call("cluster", "status", this.folder, "--verify", check=False)
+        said = this.call("cluster", "status", this.directory, "--verify", check=False)
         assert "differ" not in said.stdout, said.stdout
         return said.returncode == 0 and "are the same after record" in said.stdout
 

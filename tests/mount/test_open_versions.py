@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 @pytest.fixture
 def pair(standing):
-    return standing.pair("--mode", "afs", "-o", f"cache_dir={standing.cluster.folder}/cache")
+    return standing.pair("--mode", "afs", "-o", f"cache_dir={standing.cluster.directory}/cache")
 
 
 def test_tail_follows_the_name_of_a_log_that_grows_elsewhere(pair, tmp_path, wait_until):

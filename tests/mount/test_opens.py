@@ -17,23 +17,23 @@ SENT_AT_ONCE = ["uncached", "nfs", "strict", "afs"]
 
 @pytest.fixture(params=[*SENT_AT_ONCE, "coda"])
 def mounts(standing, request):
-    """A new folder on two mounts, which show each reading."""
+    """A new directory on two mounts, which show each reading."""
     return standing.pair("--mode", request.param, "-o", "strictatime")
 
 
 @pytest.fixture(scope="module")
 def volume(standing):
     """The name of one with a quota: there df(1) shows what its files take, and nothing else."""
-    call("volume", "create", standing.cluster.folder, "bounded", "--quota", "1GiB")
+    call("volume", "create", standing.cluster.directory, "bounded", "--quota", "1GiB")
     return "bounded"
 
 
 @pytest.fixture
 def bounded(mounts, volume):
-    """A new folder in it."""
-    folder = mounts[0].parent / volume / mounts[0].name
-    folder.mkdir()
-    return folder
+    """A new directory in it."""
+    directory = mounts[0].parent / volume / mounts[0].name
+    directory.mkdir()
+    return directory
 
 
 def free_bytes(path):
@@ -53,7 +53,7 @@ def write(path, content):
         os.fsync(file.fileno())
 
 
-def test_the_room_of_a_file_that_was_appended_to_is_given_back(bounded):
+def test_the_space_of_a_file_that_was_appended_to_is_given_back(bounded):
     before = free_bytes(bounded)
     write(bounded / "big", bytes(20 * MIB))
     with (bounded / "big").open("ab") as file:
@@ -62,7 +62,7 @@ def test_the_room_of_a_file_that_was_appended_to_is_given_back(bounded):
     wait_free(bounded, before)
 
 
-def test_room_is_seen_soon_after_a_file_is_removed(bounded):
+def test_space_is_seen_soon_after_a_file_is_removed(bounded):
     before = free_bytes(bounded)
     write(bounded / "big", bytes(20 * MIB))
     (bounded / "big").unlink()

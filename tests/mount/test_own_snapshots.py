@@ -114,16 +114,18 @@ def check_all_commands(home):
 @pytest.mark.parametrize("mode", ["strict", "nfs", "coda"])
 def test_an_owner_needs_only_the_mount(make_cluster, mode):
     cluster = make_cluster()
-    cluster.folder.chmod(0o700)
+    cluster.directory.chmod(0o700)
     check_all_commands(home_in(cluster.mount("mnt", "--mode", mode)))
-    assert "cluster that you may use" in fails(USER, "list", cluster.folder)
+    assert "cluster that you may use" in fails(USER, "list", cluster.directory)
 
 
 def test_an_owner_on_a_machine_that_is_limited_to_a_volume(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    embedded.call("volume", "create", embedded.folder, "projects")
-    said = embedded.call("access", "add", embedded.folder, "laptop", "--volume", "projects").stdout
-    laptop = Laptop(embedded.folder.parent, "laptop")
+    embedded.call("volume", "create", embedded.directory, "projects")
+    said = embedded.call(
+        "access", "add", embedded.directory, "laptop", "--volume", "projects"
+    ).stdout
+    laptop = Laptop(embedded.directory.parent, "laptop")
     laptop.mount(None, re.search(r"tidefs mount (\S+)", said)[1])
     check_all_commands(home_in(laptop.point))
 
@@ -181,7 +183,7 @@ def test_a_restore_names_newer_directories_that_have_snapshots(make_cluster):
 
 def test_a_restore_over_the_quota_of_files_is_not_begun(make_cluster):
     cluster = make_cluster()
-    cluster.call("volume", "create", cluster.folder, "team", "--files", 5)
+    cluster.call("volume", "create", cluster.directory, "team", "--files", 5)
     team = cluster.mount() / "team"
     for name in "abc":
         (team / name).write_text(name)
@@ -196,7 +198,7 @@ def test_a_restore_over_the_quota_of_files_is_not_begun(make_cluster):
 def test_a_restore_that_meets_the_quota_halfway_loses_nothing(make_cluster, monkeypatch):
     """As when others use up the quota after the check."""
     cluster = make_cluster()
-    cluster.call("volume", "create", cluster.folder, "team", "--quota", "5MiB")
+    cluster.call("volume", "create", cluster.directory, "team", "--quota", "5MiB")
     team = cluster.mount() / "team"
     (team / "a").write_text("first")
     (team / "b").write_bytes(b"1" * 3 * MIB)
@@ -215,7 +217,7 @@ def test_a_restore_that_meets_the_quota_halfway_loses_nothing(make_cluster, monk
     }
     (before,) = (team / ".snapshots").glob("before-restore-*")
     assert look(before) == changed
-    cluster.call("volume", "set", cluster.folder, "team", "--quota", "9MiB")
+    cluster.call("volume", "set", cluster.directory, "team", "--quota", "9MiB")
     succeeds(0, "restore", team, "first")
     assert look(team) == seen
 
@@ -234,7 +236,7 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
     def listed(where):
         return json.loads(cluster.call("snapshot", "list", where, "--json").stdout)
 
-    found = listed(cluster.folder)
+    found = listed(cluster.directory)
     assert [(one["path"], one["held_bytes"]) for one in found["snapshots"]] == [
         ("/home", MIB),
         ("/home", 0),
@@ -242,7 +244,7 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
     assert found["schedules"] == [{"path": "/home", "hourly": 0, "daily": 2, "problem": ""}]
     assert listed(home)["snapshots"][0]["held_bytes"] == MIB
     assert re.search(
-        r"/home +first .* MiB", cluster.call("snapshot", "list", cluster.folder).stdout
+        r"/home +first .* MiB", cluster.call("snapshot", "list", cluster.directory).stdout
     )
 
 
@@ -252,7 +254,7 @@ def test_with_servers_and_mounts_of_the_last_release(stage, tidefs_command):
     earlier = cluster.mount("earlier")
     home = stage / "mnt" / "home"
     home.parent.mkdir()
-    tidefs_command("mount", cluster.folder, home.parent)
+    tidefs_command("mount", cluster.directory, home.parent)
     home_in(home.parent)
     assert "upgrade them first" in fails(USER, "create", home)
     assert "mount it again" in fails(USER, "create", earlier / "home")
@@ -261,7 +263,7 @@ def test_with_servers_and_mounts_of_the_last_release(stage, tidefs_command):
     tidefs_command("snapshot", "keep", home, "--hourly", 2)
     assert "2 hourly and 3 daily" in tidefs_command("snapshot", "keep", home, "--daily", 3).stdout
     assert re.search(
-        r"/home +first .* -\n", tidefs_command("snapshot", "list", cluster.folder).stdout
+        r"/home +first .* -\n", tidefs_command("snapshot", "list", cluster.directory).stdout
     )
     tidefs_command("snapshot", "remove", home, "first")
     assert "first" not in tidefs_command("snapshot", "list", home).stdout

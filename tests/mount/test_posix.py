@@ -42,10 +42,10 @@ TEAM = 3000
 def mounts(request, tmp_path_factory, _clean_machine):
     """One cluster, mounted twice by each driver on demand: in the mode under test, and in a mode
     that never shows stale data. Paths are relative: other users cannot search the parent."""
-    folder = tmp_path_factory.mktemp("posix")
-    folder.chmod(0o755)
-    stage = Stage(folder)
-    cluster = LiveCluster(folder / "cluster").start()
+    directory = tmp_path_factory.mktemp("posix")
+    directory.chmod(0o755)
+    stage = Stage(directory)
+    cluster = LiveCluster(directory / "cluster").start()
     modes = {"here": request.param, "there": "strict" if request.param == "strict" else "uncached"}
     made: dict[DriverName, tuple[Path, Path]] = {}
 
@@ -57,14 +57,14 @@ def mounts(request, tmp_path_factory, _clean_machine):
             made[driver] = Path(f"{driver}-here"), Path(f"{driver}-there")
         return made[driver]
 
-    with contextlib.chdir(folder):
+    with contextlib.chdir(directory):
         yield get
     stage.close()
 
 
 @pytest.fixture
 def pair(mounts, driver_name):
-    """A new folder on two mounts, open to all; no umask."""
+    """A new directory on two mounts, open to all; no umask."""
     here, there = mounts(driver_name)
     name = f"{driver_name}-{len(os.listdir(here))}"
     (here / name).mkdir()
@@ -88,7 +88,7 @@ def read(path):
 
 
 def test_an_access_list_lets_in_and_keeps_out(pair):
-    here, there = (folder / "file" for folder in pair)
+    here, there = (directory / "file" for directory in pair)
     write(here, b"x", 0o600)
     assert as_user(ANNE, ANNE, read(here)) == "EACCES"
     anne = a_list(USER_OBJ=6, USER=(4, ANNE), GROUP_OBJ=0, MASK=4, OTHER=0)
@@ -107,35 +107,39 @@ def test_an_access_list_lets_in_and_keeps_out(pair):
     assert (mode_of(here), os.listxattr(here)) == (0o640, [])
 
 
-def test_an_access_list_of_a_folder_opens_the_way(here):
-    folder = here / "folder"
-    folder.mkdir(0o700)
-    write(folder / "file")
-    assert as_user(ANNE, ANNE, read(folder / "file")) == "EACCES"
-    os.setxattr(folder, ACCESS, a_list(USER_OBJ=7, USER=(1, ANNE), GROUP_OBJ=0, MASK=7, OTHER=0))
-    assert as_user(ANNE, ANNE, read(folder / "file")) == "x"
-    assert as_user(BERT, ANNE, read(folder / "file")) == "EACCES"
+def test_an_access_list_of_a_directory_opens_the_way(here):
+    directory = here / "folder"
+    directory.mkdir(0o700)
+    write(directory / "file")
+    assert as_user(ANNE, ANNE, read(directory / "file")) == "EACCES"
+    os.setxattr(directory, ACCESS, a_list(USER_OBJ=7, USER=(1, ANNE), GROUP_OBJ=0, MASK=7, OTHER=0))
+    assert as_user(ANNE, ANNE, read(directory / "file")) == "x"
+    assert as_user(BERT, ANNE, read(directory / "file")) == "EACCES"
 
 
 @needs("access lists")
 def test_a_default_list_is_inherited_in_place_of_the_umask(here):
-    folder = here / "folder"
-    folder.mkdir()
+    directory = here / "folder"
+    directory.mkdir()
     default = a_list(USER_OBJ=7, USER=(7, ANNE), GROUP_OBJ=5, MASK=7, OTHER=0)
-    os.setxattr(folder, DEFAULT, default)
+    os.setxattr(directory, DEFAULT, default)
     os.umask(0o077)
-    write(folder / "file")
-    (folder / "below").mkdir()
-    os.mkfifo(folder / "fifo", 0o666)
-    (folder / "link").symlink_to("x")
-    assert [mode_of(folder / name) for name in ("file", "below", "fifo")] == [0o660, 0o770, 0o660]
-    assert os.listxattr(folder / "file") == [ACCESS]
-    assert os.getxattr(folder / "below", DEFAULT) == default
-    assert os.listxattr(folder / "link", follow_symlinks=False) == []
-    assert as_user(ANNE, ANNE, read(folder / "file")) == "x"
-    os.removexattr(folder, DEFAULT)
-    write(folder / "later")
-    assert mode_of(folder / "later") == 0o600
+    write(directory / "file")
+    (directory / "below").mkdir()
+    os.mkfifo(directory / "fifo", 0o666)
+    (directory / "link").symlink_to("x")
+    assert [mode_of(directory / name) for name in ("file", "below", "fifo")] == [
+        0o660,
+        0o770,
+        0o660,
+    ]
+    assert os.listxattr(directory / "file") == [ACCESS]
+    assert os.getxattr(directory / "below", DEFAULT) == default
+    assert os.listxattr(directory / "link", follow_symlinks=False) == []
+    assert as_user(ANNE, ANNE, read(directory / "file")) == "x"
+    os.removexattr(directory, DEFAULT)
+    write(directory / "later")
+    assert mode_of(directory / "later") == 0o600
 
 
 def test_what_can_have_no_list(here):
@@ -236,18 +240,18 @@ def test_who_changes_a_file_takes_its_privileges_away(here, change, size):
 
 
 def test_a_change_of_owner_takes_them_away(here):
-    file, folder = here / "file", here / "folder"
+    file, directory = here / "file", here / "folder"
     write(file)
-    folder.mkdir()
+    directory.mkdir()
     for owner in ((ANNE, ANNE), (-1, TEAM), (BERT, -1), (-1, -1)):
         file.chmod(0o6775)
         os.setxattr(file, "security.capability", bytes.fromhex("0100000200200000") + bytes(12))
         os.chown(file, *owner)
         assert mode_of(file) == 0o775, owner
         assert os.listxattr(file) == []
-        folder.chmod(0o6775)
-        os.chown(folder, *owner)
-        assert mode_of(folder) == 0o6775
+        directory.chmod(0o6775)
+        os.chown(directory, *owner)
+        assert mode_of(directory) == 0o6775
 
 
 def test_a_write_takes_capabilities_away(here):
@@ -258,32 +262,32 @@ def test_a_write_takes_capabilities_away(here):
     assert os.listxattr(file) == []
 
 
-def test_a_set_group_id_folder(here):
-    folder = here / "folder"
-    folder.mkdir()
-    os.chown(folder, 0, TEAM)
-    folder.chmod(0o2777)
+def test_a_set_group_id_directory(here):
+    directory = here / "folder"
+    directory.mkdir()
+    os.chown(directory, 0, TEAM)
+    directory.chmod(0o2777)
 
     def make():
-        write(folder / "file", mode=0o2775)
-        (folder / "below").mkdir()
+        write(directory / "file", mode=0o2775)
+        (directory / "below").mkdir()
 
     as_user(ANNE, ANNE, make)
-    assert ((folder / "file").stat().st_gid, mode_of(folder / "file")) == (TEAM, 0o775)
-    assert ((folder / "below").stat().st_gid, mode_of(folder / "below")) == (TEAM, 0o2777)
-    os.chown(folder / "file", ANNE, TEAM)
-    as_user(ANNE, ANNE, lambda: (folder / "file").chmod(0o2755))
-    assert mode_of(folder / "file") == 0o755, "chmod by who is not in the group"
+    assert ((directory / "file").stat().st_gid, mode_of(directory / "file")) == (TEAM, 0o775)
+    assert ((directory / "below").stat().st_gid, mode_of(directory / "below")) == (TEAM, 0o2777)
+    os.chown(directory / "file", ANNE, TEAM)
+    as_user(ANNE, ANNE, lambda: (directory / "file").chmod(0o2755))
+    assert mode_of(directory / "file") == 0o755, "chmod by who is not in the group"
 
 
-def test_a_sticky_folder(here):
-    folder = here / "folder"
-    folder.mkdir()
-    folder.chmod(0o1777)
-    as_user(ANNE, ANNE, lambda: write(folder / "file"))
-    assert as_user(BERT, BERT, lambda: failed(os.unlink, folder / "file")) == "EPERM"
-    assert as_user(BERT, BERT, lambda: failed(os.rename, folder / "file", here / "x")) == "EPERM"
-    assert as_user(ANNE, ANNE, lambda: failed(os.unlink, folder / "file")) == ""
+def test_a_sticky_directory(here):
+    directory = here / "folder"
+    directory.mkdir()
+    directory.chmod(0o1777)
+    as_user(ANNE, ANNE, lambda: write(directory / "file"))
+    assert as_user(BERT, BERT, lambda: failed(os.unlink, directory / "file")) == "EPERM"
+    assert as_user(BERT, BERT, lambda: failed(os.rename, directory / "file", here / "x")) == "EPERM"
+    assert as_user(ANNE, ANNE, lambda: failed(os.unlink, directory / "file")) == ""
 
 
 # --- files without a name --------------------------------------------------------------------
@@ -331,14 +335,14 @@ def test_any_byte_may_be_in_a_name(pair):
 
 def test_a_path_of_4095_bytes(here):
     with contextlib.chdir(here):
-        folder = os.open(".", os.O_RDONLY)
+        directory = os.open(".", os.O_RDONLY)
         below = ""
         for _ in range(15):
             os.mkdir("d" * 250)
             os.chdir("d" * 250)
             below += "d" * 250 + "/"
-        os.fchdir(folder)
-        os.close(folder)
+        os.fchdir(directory)
+        os.close(directory)
         path = below + "./" * 100
         path += "f" * (4095 - len(path))
         write(path, b"deep")
@@ -373,10 +377,10 @@ def test_rename_flags(pair):
     assert (there / "a").read_bytes() == b"b"
     assert rename(here / "a", here / "none", exchange) == "ENOENT"
     assert rename(here / "a", here / "c", whiteout) == ""
-    for folder in pair:
-        left = os.lstat(folder / "a")
+    for directory in pair:
+        left = os.lstat(directory / "a")
         assert (stat.S_ISCHR(left.st_mode), left.st_rdev) == (True, 0)
-        assert (folder / "c").read_bytes() == b"b"
+        assert (directory / "c").read_bytes() == b"b"
     assert rename(here / "b", here / "d", exchange | whiteout) == "EINVAL"
 
 
@@ -430,7 +434,7 @@ def test_which_attributes_there_may_be(here):
 
 
 def test_the_largest_attribute(pair):
-    here, there = (folder / "file" for folder in pair)
+    here, there = (directory / "file" for directory in pair)
     write(here)
     os.setxattr(here, "user.big", b"b" * 65_536)
     assert os.getxattr(there, "user.big") == b"b" * 65_536
@@ -461,7 +465,7 @@ def test_trusted_attributes_are_roots(here):
     "time_ns", [0, 1, -1, 999_999_999, -(10**18), (1 << 31) * 10**9 + 5, (1 << 33) * 10**9 + 7]
 )
 def test_times_are_kept_to_the_nanosecond(pair, time_ns):
-    here, there = (folder / f"file{time_ns}" for folder in pair)
+    here, there = (directory / f"file{time_ns}" for directory in pair)
     write(here)
     os.utime(here, ns=(time_ns + 1, time_ns))
     for path in (here, there):
@@ -476,7 +480,7 @@ def test_times_beyond_the_range(here):
 
 
 def test_reading_changes_atime_where_that_tells_something(pair):
-    here, there = (folder / "file" for folder in pair)
+    here, there = (directory / "file" for directory in pair)
     write(here, b"first")
     made = os.stat(here)
     assert there.read_bytes() == b"first"
@@ -496,7 +500,7 @@ def test_reading_changes_atime_where_that_tells_something(pair):
 
 
 def test_an_open_file_outlives_its_name_on_both_mounts(pair):
-    here, there = (folder / "file" for folder in pair)
+    here, there = (directory / "file" for directory in pair)
     write(here, b"content")
     with open(here, "r+b", 0) as first, open(there, "r+b", 0) as second:
         os.unlink(there)
@@ -511,8 +515,8 @@ def test_an_open_file_outlives_its_name_on_both_mounts(pair):
     assert failed(os.stat, there) == "ENOENT"
 
 
-def test_who_works_in_a_folder_that_is_gone(pair):
-    here, there = (folder / "folder" for folder in pair)
+def test_who_works_in_a_directory_that_is_gone(pair):
+    here, there = (directory / "folder" for directory in pair)
     here.mkdir()
     descriptor = os.open(here, os.O_RDONLY)
     there.rmdir()

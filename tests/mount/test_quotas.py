@@ -32,9 +32,9 @@ def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
     cluster = make_cluster()
 
     def quota(command, *arguments, **options):
-        return cluster.call("quota", command, cluster.folder, *arguments, **options)
+        return cluster.call("quota", command, cluster.directory, *arguments, **options)
 
-    cluster.call("volume", "create", cluster.folder, "home")
+    cluster.call("volume", "create", cluster.directory, "home")
     said = quota("set", "home", "--user", ME, "--files", "200", "--bytes", "1MiB").stdout
     assert said == f"user {ME} in volume home uses 0 B of 1 MiB and 1 of 200 files\n"
     quota("set", "home", "--group", "54321", "--bytes", "2MiB")
@@ -64,17 +64,17 @@ def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
     removal = ("--user", os.getuid(), "--files", "none", "--bytes", "none")
     assert "has no quota" in quota("set", "home", *removal).stdout
     (home / "more").touch()
-    cluster.call("fsck", cluster.folder)
+    cluster.call("fsck", cluster.directory)
 
 
 def test_a_mount_of_the_last_release_copes_with_small_logs_and_with_quotas(make_cluster, tmp_path):
     cluster = make_cluster()
-    last = LiveCluster(cluster.folder, unpack(LAST_RELEASE, tmp_path / "release"))
+    last = LiveCluster(cluster.directory, unpack(LAST_RELEASE, tmp_path / "release"))
     old, new = last.mount("old", "--mode", "strict"), cluster.mount("new", "--mode", "strict")
     assert fill(old / "many") is None
     asked = json.loads(os.getxattr(old, "user.tidefs.stats"))["round_trips"]
     assert asked["BeginLog"] == 2
-    cluster.call("quota", "set", cluster.folder, "root", "--user", ME, "--files", "2202")
+    cluster.call("quota", "set", cluster.directory, "root", "--user", ME, "--files", "2202")
     (new / "few").mkdir()
     for number in range(49):
         (new / "few" / str(number)).touch()

@@ -17,7 +17,7 @@ def test_applications_notice_nothing_and_copies_end_in_different_racks(
     racks, point = Racks(stage / "cluster", tidefs_command), stage / "mnt"
     racks.build("aabbcc", metaservers=3, capacity="1GiB")
     point.mkdir()
-    tidefs_command("mount", racks.folder, point)
+    tidefs_command("mount", racks.directory, point)
     writer = VerifyingWriter(point / "verified")
     writer.prepare()
     repeated = [Repeated(unpacking(stage, point))]
@@ -46,10 +46,10 @@ def test_applications_notice_nothing_and_copies_end_in_different_racks(
     work_goes_on()
     racks.switch_on()
     work_goes_on()
-    tidefs_command("chunkserver", "add", racks.folder, "--label", "rack=a")
+    tidefs_command("chunkserver", "add", racks.directory, "--label", "rack=a")
     wait_until(lambda: racks.chunks_on("chunk-7") > 0)
-    tidefs_command("chunkserver", "drain", racks.folder, "chunk-1")
-    tidefs_command("chunkserver", "remove", racks.folder, "chunk-1")
+    tidefs_command("chunkserver", "drain", racks.directory, "chunk-1")
+    tidefs_command("chunkserver", "remove", racks.directory, "chunk-1")
     work_goes_on()
     for program in programs:
         program.stop()

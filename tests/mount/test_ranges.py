@@ -18,7 +18,7 @@ from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.depth import deep
 from tidefs.tests.mount.drivers import needs, needs_fuse
 from tidefs.tests.mount.posix import failed
-from tidefs.tests.mount.test_promises import kill_and_wait
+from tidefs.tests.mount.test_guarantees import kill_and_wait
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -34,7 +34,7 @@ SERVERS = (3, 2)
 
 @pytest.fixture
 def pair(standing, driver_name):
-    """A new folder on two mounts."""
+    """A new directory on two mounts."""
     return standing.pair("-o", f"driver={driver_name}")
 
 
@@ -103,7 +103,7 @@ def write_noise(path, length, seed=1):
 
 
 @needs("fallocate", "lseek")
-def test_holes_give_room_back_and_are_seen_elsewhere(pair):
+def test_holes_give_space_back_and_are_seen_elsewhere(pair):
     here, there = pair
     content = bytearray(write_noise(here / "file", 3 * CHUNK_BYTES))
     start, length = CHUNK_BYTES - 5, CHUNK_BYTES + 100_000

@@ -1,6 +1,6 @@
 """What an earlier release stored opens whole.
 
-``tests/released/COMMIT.tar.xz`` is the folder of a cluster as that commit left it, beside
+``tests/released/COMMIT.tar.xz`` is the directory of a cluster as that commit left it, beside
 ``expected.json``: what its mount showed. Archives are added when a format changes, never edited.
 """
 
@@ -30,19 +30,19 @@ time.time_ns = lambda: real_ns() + {shift_ns}
 """
 
 
-def extract(release, folder):
+def extract(release, directory):
     """Unpack the stored cluster of a release; returns its ``expected.json``."""
     with tarfile.open(ARCHIVES / f"{RELEASES[release]}.tar.xz") as packed:
-        packed.extractall(folder, **AS_DATA)
-    return json.loads((folder / "expected.json").read_text())
+        packed.extractall(directory, **AS_DATA)
+    return json.loads((directory / "expected.json").read_text())
 
 
-def clock_at(unix_s, folder):
+def clock_at(unix_s, directory):
     """A PYTHONPATH with which the time of day in new processes continues from ``unix_s``."""
-    folder.mkdir()
+    directory.mkdir()
     shift_ns = unix_s * 10**9 - time.time_ns()
-    (folder / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(shift_ns=shift_ns))
-    return folder
+    (directory / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(shift_ns=shift_ns))
+    return directory
 
 
 def digests(root, paths):
@@ -53,9 +53,9 @@ def digests(root, paths):
 def shown(root):
     """Every path below ``root``, with all that a program can learn of it."""
     found = {}
-    for folder, folders, files in os.walk(root):
-        for name in [*folders, *files]:
-            path = Path(folder, name)
+    for directory, directories, files in os.walk(root):
+        for name in [*directories, *files]:
+            path = Path(directory, name)
             found[str(path.relative_to(root))] = described(path)
     return found
 
@@ -83,7 +83,7 @@ def described(path):
 
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.smoke
-def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
+def test_a_directory_of_an_earlier_release_opens_whole(release, stage, wait_until):
     expected = extract(release, stage)["files"]
     cluster = LiveCluster(stage / "cluster")
     cluster.up()
@@ -112,7 +112,7 @@ def test_a_folder_of_an_earlier_release_opens_whole(release, stage, wait_until):
     assert found.read_bytes() == b"new" * 10_000
     cluster.call("trash", "restore", mount / "日本" / "new")
     assert (mount / "日本" / "new").read_bytes() == b"new" * 10_000
-    cluster.call("fsck", cluster.folder)
+    cluster.call("fsck", cluster.directory)
 
 
 @pytest.mark.smoke
@@ -133,7 +133,7 @@ def test_snapshots_trash_and_offline_changes_of_release_0_2_survive(stage):
     assert digests(mount, expected["offline"]) == expected["offline"]
     assert json.loads(cluster.call("conflicts", "list", laptop, "--json").stdout)["conflicts"] == []
     assert digests(mount, expected["hidden"]) == expected["hidden"]
-    cluster.call("fsck", cluster.folder, "--read")
+    cluster.call("fsck", cluster.directory, "--read")
 
 
 def is_regular(path):

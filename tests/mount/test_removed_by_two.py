@@ -17,8 +17,8 @@ def pair(standing):
 
 
 @contextmanager
-def opened(folder):
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def opened(directory):
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield descriptor
     finally:
@@ -42,10 +42,10 @@ def test_in_a_removed_directory_there_is_nothing(pair):
         lambda at: os.rename("name", here / "other", src_dir_fd=at),
     ]:
         (here / "folder").mkdir()
-        with opened(here / "folder") as folder:
+        with opened(here / "folder") as directory:
             (there / "folder").rmdir()
             with pytest.raises(FileNotFoundError):
-                call(folder)
+                call(directory)
 
 
 def test_two_who_remove_one_tree_at_once_both_succeed(pair):

@@ -44,8 +44,8 @@ MAPPER = textwrap.dedent("""
     ids=lambda value: value[-1] if isinstance(value, tuple) else "",
 )
 def test_nothing_is_lost_that_either_of_them_writes(standing, tmp_path, options, writes):
-    folder, there = standing.pair()
-    here = standing.cluster.mount(options[-1], *options) / folder.name
+    directory, there = standing.pair()
+    here = standing.cluster.mount(options[-1], *options) / directory.name
     path, turn = here / "file", tmp_path / "turn"
     path.write_bytes(bytes(writes * PAGES * PAGE))
     turn.write_bytes(bytes(8))
@@ -112,8 +112,8 @@ async def test_an_older_kernel_maps_files_that_are_open_for_direct_io(tmp_path, 
     file_system = MemoryFileSystem()
     file_system.direct_io = True
 
-    def work(folder):
-        arguments = [sys.executable, "-c", ON_AN_OLDER_KERNEL, folder / "file"]
+    def work(directory):
+        arguments = [sys.executable, "-c", ON_AN_OLDER_KERNEL, directory / "file"]
         return subprocess.run(arguments, stdout=subprocess.PIPE, text=True, check=True).stdout
 
     async with mounted(tmp_path / "mnt", file_system, DriverName.KERNEL) as mount:

@@ -149,7 +149,7 @@ def test_names_with_at_signs_and_commas_and_a_missing_snapshot(cluster, work):
     point = cluster.mount("backup", "--snapshot", "/work/a@b, c@d@e")
     assert os.listdir(point) == ["file"]
     cluster.call("umount", point)
-    refused = cluster.call("mount", cluster.folder, point, "--snapshot", "/work@x", check=False)
+    refused = cluster.call("mount", cluster.directory, point, "--snapshot", "/work@x", check=False)
     assert refused.returncode == Exit.LACKING
     assert "/work has no snapshot x (it has: monday)" in refused.stderr
     assert not os.path.ismount(point)
@@ -161,7 +161,7 @@ def test_a_snapshot_of_servers_of_release_0_2_can_be_mounted(stage):
     top = cluster.mount()
     (top / "large").write_bytes(LARGE)
     cluster.call("snapshot", "create", top, "monday")
-    point = LiveCluster(cluster.folder).mount("backup", "--snapshot", "/@monday")
+    point = LiveCluster(cluster.directory).mount("backup", "--snapshot", "/@monday")
     assert identities(point) == identities(top)
     assert (point / "large").read_bytes() == LARGE
 
@@ -173,11 +173,11 @@ def test_no_file_system_is_created_for_a_snapshot(tidefs_command, tmp_path):
 
 
 def test_the_mount_helper_never_leaves_another_snapshot_in_place(cluster, work):
-    point = cluster.folder.parent / "backup"
+    point = cluster.directory.parent / "backup"
     point.mkdir()
 
     def helper(words):
-        command = [sys.executable, "-c", HELPER, cluster.folder, point, "-o", words]
+        command = [sys.executable, "-c", HELPER, cluster.directory, point, "-o", words]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert helper("rw,_netdev,snapshot=/work@monday").returncode == 0
@@ -190,7 +190,7 @@ def test_the_mount_helper_never_leaves_another_snapshot_in_place(cluster, work):
 
 def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    embedded.call("volume", "create", embedded.folder, "projects")
+    embedded.call("volume", "create", embedded.directory, "projects")
     top = embedded.mount()
     work = top / "projects" / "work"
     work.mkdir()
@@ -198,9 +198,9 @@ def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded):
     for directory in (top, work):
         embedded.call("snapshot", "create", directory, "monday")
     limits = ("--volume", "projects", "--user", "nobody", "--read-only")
-    said = embedded.call("access", "add", embedded.folder, "laptop", *limits).stdout
+    said = embedded.call("access", "add", embedded.directory, "laptop", *limits).stdout
     source = re.search(r"tidefs mount (\S+)", said)[1]
-    laptop = Laptop(embedded.folder.parent, "laptop")
+    laptop = Laptop(embedded.directory.parent, "laptop")
     laptop.mount(None, source, "--snapshot", "/projects/work@monday")
     assert identities(laptop.point) == identities(work)
     assert (laptop.point / "large").read_bytes() == LARGE

@@ -28,10 +28,10 @@ def snapshot(tidefs_command):
     return lambda *arguments, **options: tidefs_command("snapshot", *arguments, **options)
 
 
-def look(folder):
-    """Everything below a folder, with all that stat(2) tells but times of access."""
+def look(directory):
+    """Everything below a directory, with all that stat(2) tells but times of access."""
     found = {}
-    for path in [folder, *sorted(folder.rglob("*"))]:
+    for path in [directory, *sorted(directory.rglob("*"))]:
         status = path.lstat()
         content = b""
         if path.is_symlink():
@@ -40,78 +40,78 @@ def look(folder):
             content = path.read_bytes()
         size = 0 if path.is_dir() else status.st_size
         numbers = (status.st_mode, status.st_uid, status.st_gid, status.st_nlink, size)
-        found[str(path.relative_to(folder))] = (*numbers, status.st_mtime_ns, content)
+        found[str(path.relative_to(directory))] = (*numbers, status.st_mtime_ns, content)
     return found
 
 
-def grow(folder):
+def grow(directory):
     """Some of everything."""
-    (folder / "sub" / "deep").mkdir(parents=True)
-    (folder / "small").write_text("small")
-    (folder / "large").write_bytes(random.Random(1).randbytes(3 * MIB))
-    os.link(folder / "small", folder / "sub" / "linked")
-    (folder / "link").symlink_to("small")
-    os.mkfifo(folder / "pipe")
-    (folder / "small").chmod(0o640)
-    os.setxattr(folder / "small", "user.colour", b"blue")
-    os.utime(folder / "sub", ns=(1, 2))
+    (directory / "sub" / "deep").mkdir(parents=True)
+    (directory / "small").write_text("small")
+    (directory / "large").write_bytes(random.Random(1).randbytes(3 * MIB))
+    os.link(directory / "small", directory / "sub" / "linked")
+    (directory / "link").symlink_to("small")
+    os.mkfifo(directory / "pipe")
+    (directory / "small").chmod(0o640)
+    os.setxattr(directory / "small", "user.colour", b"blue")
+    os.utime(directory / "sub", ns=(1, 2))
 
 
 @pytest.mark.smoke
 def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
     cluster = make_cluster(chunkservers=3, replicas=2)
     here, there = cluster.mount("here"), cluster.mount("there", "--mode", "nfs")
-    folder = here / "work"
-    folder.mkdir()
-    grow(folder)
+    directory = here / "work"
+    directory.mkdir()
+    grow(directory)
     assert not (there / "work" / ".snapshots").exists()
-    seen = look(folder)
-    assert "see " in snapshot("create", folder, "first").stdout
-    assert ".snapshots" not in os.listdir(folder)
+    seen = look(directory)
+    assert "see " in snapshot("create", directory, "first").stdout
+    assert ".snapshots" not in os.listdir(directory)
 
-    with (folder / "large").open("r+b") as file:
+    with (directory / "large").open("r+b") as file:
         file.seek(MIB)
         file.write(b"changed")
     (there / "work" / "small").write_text("changed elsewhere")
-    (folder / "link").unlink()
-    shutil.rmtree(folder / "sub")
-    (folder / "new").mkdir()
+    (directory / "link").unlink()
+    shutil.rmtree(directory / "sub")
+    (directory / "new").mkdir()
     for mount in (here, there):
         assert look(mount / "work" / ".snapshots" / "first") == seen
     with pytest.raises(OSError, match="Read-only"):
-        (folder / ".snapshots" / "first" / "small").write_text("no")
+        (directory / ".snapshots" / "first" / "small").write_text("no")
 
-    said = snapshot("restore", folder, "first").stdout
-    assert look(folder) == seen
+    said = snapshot("restore", directory, "first").stdout
+    assert look(directory) == seen
     assert "is as it was at first; what was there is in " in said
     before = Path(said.strip().rpartition(" ")[2])
     assert (before / "small").read_text() == "changed elsewhere"
-    assert "is as it was at first\n" in snapshot("restore", folder, "first").stdout
+    assert "is as it was at first\n" in snapshot("restore", directory, "first").stdout
 
-    refused = snapshot("create", folder, "first", check=False)
+    refused = snapshot("create", directory, "first", check=False)
     assert "has a snapshot first already" in refused.stderr
-    assert "has no snapshot ." in snapshot("restore", folder, ".", check=False).stderr
+    assert "has no snapshot ." in snapshot("restore", directory, ".", check=False).stderr
     assert "is in a snapshot" in snapshot("create", before, check=False).stderr
-    assert "there are: " in snapshot("remove", folder, "none", check=False).stderr
-    listed = json.loads(snapshot("list", folder, "--json").stdout)["snapshots"]
+    assert "there are: " in snapshot("remove", directory, "none", check=False).stderr
+    listed = json.loads(snapshot("list", directory, "--json").stdout)["snapshots"]
     names = [one["name"] for one in listed]
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     with pytest.raises(OSError, match="not empty"):
-        folder.rmdir()  # its snapshots would be lost
-    snapshot("remove", folder, *names)
-    assert not (folder / ".snapshots").exists()
-    folder.rmdir()
+        directory.rmdir()  # its snapshots would be lost
+    snapshot("remove", directory, *names)
+    assert not (directory / ".snapshots").exists()
+    directory.rmdir()
 
 
 def test_a_restore_leaves_other_volumes_alone(make_cluster, snapshot):
     """They are in no snapshot of the directory, so nothing could bring them back."""
     cluster = make_cluster()
     point = cluster.mount()
-    cluster.call("volume", "create", cluster.folder, "older")
+    cluster.call("volume", "create", cluster.directory, "older")
     (point / "file").write_text("before")
     snapshot("create", point, "first")
-    cluster.call("volume", "create", cluster.folder, "newer")
+    cluster.call("volume", "create", cluster.directory, "newer")
     for path in ("file", "older/file", "newer/file"):
         (point / path).write_text("after")
     snapshot("restore", point, "first")
@@ -120,24 +120,24 @@ def test_a_restore_leaves_other_volumes_alone(make_cluster, snapshot):
 
 
 def test_a_restore_brings_back_directories_that_are_something_else(make_cluster, snapshot):
-    folder = make_cluster().mount() / "work"
+    directory = make_cluster().mount() / "work"
     for name in ("linked", "replaced", "written"):
-        (folder / name).mkdir(parents=True)
-        (folder / name / "file").write_text(name)
-    seen = look(folder)
-    snapshot("create", folder, "first")
-    (folder / "linked").rename(folder / "moved")
-    (folder / "linked").symlink_to("moved")
-    shutil.rmtree(folder / "replaced")
-    (folder / "replaced").touch()
-    (folder / "written" / "file").write_text("in place")
-    snapshot("restore", folder, "first")
-    assert look(folder) == seen
+        (directory / name).mkdir(parents=True)
+        (directory / name / "file").write_text(name)
+    seen = look(directory)
+    snapshot("create", directory, "first")
+    (directory / "linked").rename(directory / "moved")
+    (directory / "linked").symlink_to("moved")
+    shutil.rmtree(directory / "replaced")
+    (directory / "replaced").touch()
+    (directory / "written" / "file").write_text("in place")
+    snapshot("restore", directory, "first")
+    assert look(directory) == seen
 
 
 def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
     cluster = make_cluster()
-    cluster.call("volume", "create", cluster.folder, "team", "--quota", "3MiB")
+    cluster.call("volume", "create", cluster.directory, "team", "--quota", "3MiB")
     team = cluster.mount() / "team"
     (team / "old").write_bytes(bytes([1]) * 2 * MIB)
     snapshot("create", team, "first")
@@ -225,18 +225,18 @@ def test_what_was_cut_off_before_is_not_in_it(make_cluster, snapshot):
 
 def test_a_volume_below_a_snapshot_can_be_removed(make_cluster, snapshot, wait_until):
     cluster = make_cluster()
-    cluster.call("volume", "create", cluster.folder, "team")
+    cluster.call("volume", "create", cluster.directory, "team")
     point = cluster.mount()
     (point / "team" / "file").write_bytes(b"x" * MIB)
     snapshot("create", point, "first")
-    cluster.call("volume", "remove", cluster.folder, "team", "--force")
-    wait_until(lambda: "team" not in cluster.call("volume", "list", cluster.folder).stdout)
-    cluster.call("fsck", cluster.folder)
+    cluster.call("volume", "remove", cluster.directory, "team", "--force")
+    wait_until(lambda: "team" not in cluster.call("volume", "list", cluster.directory).stdout)
+    cluster.call("fsck", cluster.directory)
 
 
 def test_it_holds_only_its_own_files_and_status_shows_them(make_cluster, snapshot, wait_until):
     cluster = make_cluster()
-    cluster.call("volume", "set", cluster.folder, "root", "--trash", "none")
+    cluster.call("volume", "set", cluster.directory, "root", "--trash", "none")
     point = cluster.mount()
     for name, size in ("inside", 2 * MIB), ("beside", 3 * MIB):
         (point / name).mkdir()
@@ -246,13 +246,15 @@ def test_it_holds_only_its_own_files_and_status_shows_them(make_cluster, snapsho
         (point / name / "file").unlink()
 
     def space():
-        status = json.loads(cluster.call("status", cluster.folder, "--json").stdout)
+        status = json.loads(cluster.call("status", cluster.directory, "--json").stdout)
         return status["stored_bytes"], status["snapshot_bytes"], status["trash_bytes"]
 
     wait_until(lambda: space() == (0, 2 * MIB, 0))
-    assert "2 MiB in snapshots, 0 B in the trash" in cluster.call("status", cluster.folder).stdout
+    assert (
+        "2 MiB in snapshots, 0 B in the trash" in cluster.call("status", cluster.directory).stdout
+    )
     assert (point / "inside/.snapshots/first/file").read_bytes() == b"x" * 2 * MIB
-    cluster.call("fsck", cluster.folder)
+    cluster.call("fsck", cluster.directory)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
@@ -281,22 +283,22 @@ def test_the_hidden_directory_obeys_the_acl_of_its_parent(make_cluster, snapshot
 
 
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
-    folder = make_cluster().mount() / "work"
-    folder.mkdir()
-    snapshot("create", folder, "daily-report")  # it is none of the schedule
-    assert "2 hourly and 1 daily" in snapshot("keep", folder, "--hourly", 2, "--daily", 1).stdout
-    made = folder / ".snapshots"
+    directory = make_cluster().mount() / "work"
+    directory.mkdir()
+    snapshot("create", directory, "daily-report")  # it is none of the schedule
+    assert "2 hourly and 1 daily" in snapshot("keep", directory, "--hourly", 2, "--daily", 1).stdout
+    made = directory / ".snapshots"
     wait_until(lambda: made.exists() and len(os.listdir(made)) == 3)
-    assert {name[:6] for name in os.listdir(folder / ".snapshots")} == {"hourly", "daily-"}
-    assert "none" in snapshot("keep", folder).stdout
+    assert {name[:6] for name in os.listdir(directory / ".snapshots")} == {"hourly", "daily-"}
+    assert "none" in snapshot("keep", directory).stdout
 
 
 def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
     """Two mounts write in turns. Whoever finds a line in the snapshot finds all before it."""
     cluster = make_cluster(chunkservers=2, replicas=2)
     mounts = [cluster.mount("one"), cluster.mount("two")]
-    folder = mounts[0] / "work"
-    folder.mkdir()
+    directory = mounts[0] / "work"
+    directory.mkdir()
     stopped, failures = threading.Event(), []
 
     def write():
@@ -313,13 +315,13 @@ def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
     writer.start()
     try:
         for number in range(5):
-            snapshot("create", folder, f"n{number}")
+            snapshot("create", directory, f"n{number}")
     finally:
         stopped.set()
         writer.join()
     assert failures == []
     for number in range(5):
-        found = folder / ".snapshots" / f"n{number}"
+        found = directory / ".snapshots" / f"n{number}"
         counts = sorted(
             int(text.partition("\n")[0]) for path in found.iterdir() if (text := path.read_text())
         )
@@ -330,23 +332,23 @@ def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
 
 def test_an_untar_goes_on_meanwhile(make_cluster, snapshot, tmp_path):
     cluster = make_cluster()
-    folder = cluster.mount() / "work"
-    folder.mkdir()
+    directory = cluster.mount() / "work"
+    directory.mkdir()
     source = tmp_path / "source"
     for number in range(40):
         (source / str(number)).mkdir(parents=True)
         for name in range(25):
             (source / str(number) / str(name)).write_bytes(b"%d" % name * 2_000)
     subprocess.run(["tar", "-cf", tmp_path / "all.tar", "-C", source, "."], check=True)
-    with subprocess.Popen(["tar", "-xf", tmp_path / "all.tar", "-C", folder]) as untar:
+    with subprocess.Popen(["tar", "-xf", tmp_path / "all.tar", "-C", directory]) as untar:
         made = 0
         while untar.poll() is None:
-            snapshot("create", folder, str(made))
+            snapshot("create", directory, str(made))
             made += 1
     assert untar.returncode == 0
     assert made
-    compared = filecmp.dircmp(source, folder)
+    compared = filecmp.dircmp(source, directory)
     assert (compared.left_only, compared.right_only, compared.diff_files) == ([], [], [])
     for number in range(made):
-        for path in (folder / ".snapshots" / str(number)).rglob("*/*"):
+        for path in (directory / ".snapshots" / str(number)).rglob("*/*"):
             assert (path.name.encode() * 2_000).startswith(path.read_bytes())  # tar writes pieces

@@ -150,7 +150,7 @@ class RealSystem:
 
 
 def run(cluster, seed):
-    cluster.call("volume", "create", cluster.folder, TEAM[0], "--quota", QUOTA_BYTES)
+    cluster.call("volume", "create", cluster.directory, TEAM[0], "--quota", QUOTA_BYTES)
     points = [cluster.mount("here"), cluster.mount("there")]
 
     async def work(workload):

@@ -77,7 +77,7 @@ def test_a_replaced_file_comes_back(make_cluster, thrown_away):
 
 def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command, wait_until):
     cluster = make_cluster()
-    tidefs_command("volume", "create", cluster.folder, "team", "--quota", "10MiB")
+    tidefs_command("volume", "create", cluster.directory, "team", "--quota", "10MiB")
     team = cluster.mount() / "team"
     for turn in range(4):
         (team / "film").write_bytes(bytes([turn]) * 6 * MIB)
@@ -90,7 +90,7 @@ def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command, wai
 
 def test_what_is_moved_back_does_not_push_the_rest_out(make_cluster, thrown_away):
     cluster = make_cluster()
-    cluster.call("volume", "create", cluster.folder, "team", "--quota", "10MiB")
+    cluster.call("volume", "create", cluster.directory, "team", "--quota", "10MiB")
     team = cluster.mount() / "team"
     (team / "films").mkdir()
     for number in range(4):
@@ -101,12 +101,12 @@ def test_what_is_moved_back_does_not_push_the_rest_out(make_cluster, thrown_away
     assert look(team / "films") == seen
 
 
-def test_full_chunkservers_get_the_room_of_the_trash(embedded):
+def test_full_chunkservers_get_the_space_of_the_trash(embedded):
     embedded.up("--chunkservers", 1)
     embedded.down()
-    file = read(embedded.folder)
+    file = read(embedded.directory)
     file.chunkserver["capacity"] = "300MiB"
-    write(embedded.folder, file)
+    write(embedded.directory, file)
     point = embedded.mount()
     for name in ("first", "second"):
         film = point / name
@@ -119,7 +119,7 @@ def test_full_chunkservers_get_the_room_of_the_trash(embedded):
 def test_no_trash_when_none_is_wanted(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount()
-    said = tidefs_command("volume", "set", cluster.folder, "root", "--trash", "none").stdout
+    said = tidefs_command("volume", "set", cluster.directory, "root", "--trash", "none").stdout
     assert "keeps deleted files no more" in said
     (point / "file").write_text("file")
     (point / "file").unlink()

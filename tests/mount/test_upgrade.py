@@ -27,11 +27,11 @@ SERVERS = ("chunk-1", "meta-1", "meta-2", "meta-3", "chunk-2", "chunk-3")
 class Program:
     """``busy.py`` on one mount, with its output in ``log``."""
 
-    def __init__(self, name, folder, log):
+    def __init__(self, name, directory, log):
         self.log = log
         with log.open("w") as output:
             self.process = subprocess.Popen(
-                [sys.executable, busy.__file__, folder, name],
+                [sys.executable, busy.__file__, directory, name],
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
@@ -62,12 +62,12 @@ def programs():
 
 @pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, LAST_RELEASE])
 def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
-    """Clients of both releases use the cluster meanwhile: over TCP, and from its folder. Then it
+    """Clients of both releases use the cluster meanwhile: over TCP, and from its directory. Then it
     is closed while files are used."""
     last, this = unpack(release, stage / "last"), None
     old, new = (LiveCluster(stage / "cluster", one) for one in (last, this))
     old.up("--metaservers", 3, "--chunkservers", 3)
-    ports = [member.port for member in read(old.folder).of(METASERVER)]
+    ports = [member.port for member in read(old.directory).of(METASERVER)]
     source = ",".join(f"127.0.0.1:{port}" for port in ports)
     early, late = (Laptop(stage, name) for name in ("early", "late"))
     early.mount(this, source)
@@ -87,7 +87,7 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
         wait_until(lambda: all(one.rounds() >= count for one, count in wanted.items()))
 
     def same():
-        said = new.call("cluster", "status", new.folder, "--verify", check=False)
+        said = new.call("cluster", "status", new.directory, "--verify", check=False)
         assert "differ" not in said.stdout, said.stdout
         return said.returncode == 0
 
@@ -107,7 +107,7 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     wait_until(lambda: not any("migrated" in note for note in new.status()["notes"]))
     work_on()
     assert any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
-    new.call("fsck", new.folder)
+    new.call("fsck", new.directory)
 
     rounds = {name: programs.pop(name).finish() for name in ("early", "late", "here")}
     for point in (early.point, late.point, here):
@@ -115,8 +115,8 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     new.mount()
     start(here_again=here)
     work_on()
-    new.call("access", "enable", new.folder)
-    said = new.call("access", "add", new.folder, late.name).stdout
+    new.call("access", "enable", new.directory)
+    said = new.call("access", "add", new.directory, late.name).stdout
     late.mount(this, re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1])
     for point in (late.point, here):
         for name, count in rounds.items():
@@ -127,7 +127,7 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     while programs:
         programs.popitem()[1].finish()
 
-    new.call("access", "remove", new.folder, late.name)
+    new.call("access", "remove", new.directory, late.name)
     wait_until(lambda: fails(lambda: write_synced(late.point / "new")))
     assert fails((late.point / "unread").read_bytes)
     assert busy.check(here / "unread") == 1
@@ -135,7 +135,7 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
 
 
 def logs(cluster):
-    return cluster.folder.glob("*/*log")
+    return cluster.directory.glob("*/*log")
 
 
 def write_synced(path):

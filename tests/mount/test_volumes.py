@@ -8,7 +8,7 @@ import time
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.metaserver.sessions.orphan_reaper import REAP_PATIENCE_MS
+from tidefs.metaserver.sessions.orphan_reaper import REAP_TIMEOUT_MS
 
 pytestmark = pytest.mark.mount
 
@@ -20,7 +20,7 @@ def volume(tidefs_command):
     """``tidefs volume``: ``volume("create", cluster, "name", ...)``."""
 
     def run(command, cluster, *arguments, **options):
-        return tidefs_command("volume", command, cluster.folder, *arguments, **options)
+        return tidefs_command("volume", command, cluster.directory, *arguments, **options)
 
     return run
 
@@ -67,7 +67,7 @@ def test_a_quota_is_kept_by_all_programs(make_cluster, volume):
     unlinked_s = time.monotonic()
     while run("cp", source, team / "copied").returncode:
         passed_s = time.monotonic() - unlinked_s
-        assert passed_s >= REAP_PATIENCE_MS / 1000, "there is room at once, or it is waited for"
+        assert passed_s >= REAP_TIMEOUT_MS / 1000, "there is room at once, or it is waited for"
     figures = os.statvfs(team)
     assert figures.f_bavail * figures.f_frsize <= 5 * MIB
     assert used(volume, cluster, "team")["stored_bytes"] >= 5 * MIB
@@ -176,7 +176,7 @@ def test_a_volume_is_mounted_by_itself_in_its_mode(make_cluster, volume, tidefs_
         assert not (whole / "team" / "file").exists()
 
     cluster.umount(alone)
-    done = tidefs_command("mount", cluster.folder, alone, "--volume", "none", check=False)
+    done = tidefs_command("mount", cluster.directory, alone, "--volume", "none", check=False)
     assert "there is no volume none; there are: root, team" in done.stderr
 
 

@@ -1,7 +1,7 @@
 """A working day with a laptop: its files are taken along, changed without a network, brought back.
 
 Two machines are network namespaces. All that is done with TideFS are `tidefs` commands, and the
-same work is done in a local folder. In the end, both trees must be equal.
+same work is done in a local directory. In the end, both trees must be equal.
 """
 
 import contextlib
@@ -65,8 +65,8 @@ rm -r notes/older; git add -A; git commit -qm "Throw away"
 class Machines:
     """One with all servers, and a laptop."""
 
-    def __init__(self, folder: Path, net: Net) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, net: Net) -> None:
+        self.directory = directory
         self.net = net
         self.source = f"{net.address('home')}:{PORT}"
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -79,13 +79,15 @@ class Machines:
         )
 
     def _serve(self, role: str, config: str) -> None:
-        folder = self.folder / role
-        (folder / "data").mkdir(parents=True)
-        path = folder / "config.toml"
-        path.write_text(f'cluster = "workday"\nhost = "home"\ndata = "{folder}/data"\n{config}\n')
+        directory = self.directory / role
+        (directory / "data").mkdir(parents=True)
+        path = directory / "config.toml"
+        path.write_text(
+            f'cluster = "workday"\nhost = "home"\ndata = "{directory}/data"\n{config}\n'
+        )
         if role == "metaserver":
             subprocess.run([*TIDEFS, role, "--config", path, "--format"], check=True)
-        with (folder / "log").open("wb") as log:
+        with (directory / "log").open("wb") as log:
             command = self.net.inside("home", *TIDEFS, role, "--config", path)
             self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
@@ -93,7 +95,7 @@ class Machines:
         """Run ``tidefs`` on a machine; what it prints."""
         done = subprocess.run(
             self.net.inside(machine, *TIDEFS, *map(str, arguments)),
-            env={**os.environ, "XDG_CACHE_HOME": str(self.folder / "cache")},
+            env={**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")},
             capture_output=True,
             text=True,
             timeout=300,
@@ -103,20 +105,20 @@ class Machines:
         return done.stdout
 
     def mount(self, machine: str, *options: str) -> Path:
-        point = self.folder / machine
+        point = self.directory / machine
         point.mkdir(exist_ok=True)
         self.tidefs(machine, "mount", self.source, point, *options)
         return point
 
     def state(self) -> str:
         """The connection of the laptop's mount."""
-        told = json.loads(self.tidefs("laptop", "stats", self.folder / "laptop", "--json"))
+        told = json.loads(self.tidefs("laptop", "stats", self.directory / "laptop", "--json"))
         return str(told["connection"]["state"])
 
     def close(self) -> None:
         """Leave nothing behind."""
         for machine in ("laptop", "home"):
-            self.tidefs(machine, "umount", self.folder / machine, check=False)
+            self.tidefs(machine, "umount", self.directory / machine, check=False)
         for process in self.processes:
             process.kill()
             process.wait()
@@ -133,18 +135,18 @@ def machines(tmp_path):
             yield found
 
 
-def work(folder: Path, script: str) -> None:
+def work(directory: Path, script: str) -> None:
     """Do the same anywhere."""
     subprocess.run(
-        ["sh", "-ec", script], cwd=folder, env={**os.environ, **FIXED}, check=True, timeout=300
+        ["sh", "-ec", script], cwd=directory, env={**os.environ, **FIXED}, check=True, timeout=300
     )
 
 
-def contents(folder: Path) -> dict[str, object]:
+def contents(directory: Path) -> dict[str, object]:
     """What a user finds there. The index of git has the inode numbers of its files."""
     found: dict[str, object] = {}
-    for path in sorted(folder.rglob("*")):
-        name, stat = str(path.relative_to(folder)), path.lstat()
+    for path in sorted(directory.rglob("*")):
+        name, stat = str(path.relative_to(directory)), path.lstat()
         if name == ".git/index":
             continue
         if path.is_symlink():
@@ -163,9 +165,9 @@ def test_a_working_day(machines, tmp_path, wait_until):
     model.mkdir()
     home = machines.mount("home")
     (home / "book").mkdir()
-    for folder in (model, home / "book"):
-        (folder / "Makefile").write_text(MAKEFILE)
-        work(folder, BEGIN)
+    for directory in (model, home / "book"):
+        (directory / "Makefile").write_text(MAKEFILE)
+        work(directory, BEGIN)
 
     laptop = machines.mount("laptop", "--mode", "coda")
     machines.tidefs("laptop", "hoard", "add", laptop / "book", "--recursive")
@@ -173,16 +175,16 @@ def test_a_working_day(machines, tmp_path, wait_until):
 
     machines.net.cut("home", "laptop")
     wait_until(lambda: machines.state() == "disconnected")
-    for folder in (model, laptop / "book"):
-        work(folder, MORNING)
+    for directory in (model, laptop / "book"):
+        work(directory, MORNING)
     (client,) = [
         pid for pid in clients(tmp_path) if str(laptop) in Path(f"/proc/{pid}/cmdline").read_text()
     ]
     os.kill(client, signal.SIGKILL)
     assert machines.mount("laptop", "--mode", "coda") == laptop
     assert machines.state() == "disconnected"
-    for folder in (model, laptop / "book"):
-        work(folder, AFTERNOON)
+    for directory in (model, laptop / "book"):
+        work(directory, AFTERNOON)
     assert contents(laptop / "book") == contents(model)
 
     machines.net.heal("home", "laptop")

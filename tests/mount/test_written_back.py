@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from .test_promises import client_pids, kill_and_wait
+from .test_guarantees import client_pids, kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -20,20 +20,20 @@ def mode(request):
     return ("--mode", request.param)
 
 
-def make_files(folder, count=FILES):
+def make_files(directory, count=FILES):
     """Small ones and some that need a chunk, each with its number; each is renamed once."""
     for number in range(count):
         size = 40_000 if number % 10 == 5 else 100
-        temporary = folder / "temporary"
+        temporary = directory / "temporary"
         temporary.write_bytes(b"%07d," % number * (size // 8))
-        os.rename(temporary, folder / f"file{number}")
+        os.rename(temporary, directory / f"file{number}")
 
 
-def check_files(folder, names):
+def check_files(directory, names):
     for name in names:
         number = int(name.removeprefix("file"))
         size = 40_000 if number % 10 == 5 else 100
-        assert (folder / name).read_bytes() == b"%07d," % number * (size // 8), name
+        assert (directory / name).read_bytes() == b"%07d," % number * (size // 8), name
 
 
 def test_another_mount_sees_all_of_it_at_once(make_cluster, mode):
@@ -56,13 +56,13 @@ def test_of_a_client_that_is_killed_a_beginning_is_left(make_cluster, mode):
     points = [cluster.mount(f"one{number}", *mode) for number in range(3)]
     working = []
     for number, point in enumerate(points):
-        folder = point / f"folder{number}"
-        folder.mkdir()
-        make_files(folder, 50)
-        synced = os.open(folder, os.O_RDONLY)
+        directory = point / f"folder{number}"
+        directory.mkdir()
+        make_files(directory, 50)
+        synced = os.open(directory, os.O_RDONLY)
         os.fsync(synced)
         os.close(synced)
-        working.append(start_making_more(folder))
+        working.append(start_making_more(directory))
     for writer in working:
         assert writer.stdout.readline() == b"200\n"
     kill_and_wait(*client_pids(cluster))
@@ -73,33 +73,33 @@ def test_of_a_client_that_is_killed_a_beginning_is_left(make_cluster, mode):
         subprocess.run(["umount", "-l", point], check=True)
     again = cluster.mount("again", *mode)
     for number in range(3):
-        folder = again / f"folder{number}"
-        names = [name for name in os.listdir(folder) if name.startswith("file")]
-        check_files(folder, names)
+        directory = again / f"folder{number}"
+        names = [name for name in os.listdir(directory) if name.startswith("file")]
+        check_files(directory, names)
         numbers = sorted(int(name.removeprefix("file")) for name in names)
         assert numbers == list(range(len(numbers))), "each was made behind the one before"
         assert len(numbers) >= 50
 
 
-def start_making_more(folder):
+def start_making_more(directory):
     writer = textwrap.dedent(f"""
         import pathlib, sys
         sys.path[:0] = {sys.path!r}
         from tidefs.tests.mount.test_written_back import make_more
-        make_more(pathlib.Path({str(folder)!r}))
+        make_more(pathlib.Path({str(directory)!r}))
     """)
     return subprocess.Popen(
         [sys.executable, "-c", writer], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     )
 
 
-def make_more(folder):
+def make_more(directory):
     """Until it is stopped; says when there are 200."""
     for number in range(50, 100_000):
-        temporary = folder / "temporary"
+        temporary = directory / "temporary"
         size = 40_000 if number % 10 == 5 else 100
         temporary.write_bytes(b"%07d," % number * (size // 8))
-        os.rename(temporary, folder / f"file{number}")
+        os.rename(temporary, directory / f"file{number}")
         if number == 200:
             os.write(1, b"200\n")
 
@@ -107,9 +107,9 @@ def make_more(folder):
 def test_a_leader_that_is_killed_costs_nothing(make_cluster, mode):
     cluster = make_cluster(metaservers=3)
     point = cluster.mount("mnt", *mode)
-    folder = point / "folder"
-    folder.mkdir()
-    making = threading.Thread(target=make_files, args=(folder,))
+    directory = point / "folder"
+    directory.mkdir()
+    making = threading.Thread(target=make_files, args=(directory,))
     making.start()
     kill_and_wait(cluster.leader())
     making.join()
@@ -120,13 +120,13 @@ def test_a_leader_that_is_killed_costs_nothing(make_cluster, mode):
     check_files(point / "folder", os.listdir(point / "folder"))
 
 
-def test_there_is_room_for_what_was_just_made(make_cluster, mode):
+def test_there_is_space_for_what_was_just_made(make_cluster, mode):
     """A linker asks for it before it writes."""
-    folder = make_cluster().mount("here", *mode) / "folder"
-    folder.mkdir()
+    directory = make_cluster().mount("here", *mode) / "folder"
+    directory.mkdir()
     for number in range(5):
-        with (folder / f"file{number}").open("wb") as file:
+        with (directory / f"file{number}").open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, 10_000)
-        (folder / f"folder{number}").mkdir()
-        assert os.statvfs(folder / f"folder{number}").f_bavail
-    assert {(folder / f"file{number}").stat().st_size for number in range(5)} == {10_000}
+        (directory / f"folder{number}").mkdir()
+        assert os.statvfs(directory / f"folder{number}").f_bavail
+    assert {(directory / f"file{number}").stat().st_size for number in range(5)} == {10_000}

@@ -12,7 +12,7 @@ import sys
 import tarfile
 from pathlib import Path
 
-FOLDER = Path(__file__).with_suffix("")
+DIRECTORY = Path(__file__).with_suffix("")
 RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c"}
 """The commit of each earlier release, the oldest first (docs/operations.md, "Releases")."""
 FIRST_RELEASE, LAST_RELEASE = "0.1", "0.2"
@@ -24,22 +24,22 @@ PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 
-def unpack(release, folder):
-    """Put the package ``tidefs`` of a release number, or of a commit, into ``folder``, which is
+def unpack(release, directory):
+    """Put the package ``tidefs`` of a release number, or of a commit, into ``directory``, which is
     then its PYTHONPATH."""
-    with tarfile.open(FOLDER / f"{RELEASES.get(release, release)}.tar.xz") as packed:
-        packed.extractall(folder, **AS_DATA)
-    return folder
+    with tarfile.open(DIRECTORY / f"{RELEASES.get(release, release)}.tar.xz") as packed:
+        packed.extractall(directory, **AS_DATA)
+    return directory
 
 
 def pack(commit):
     """Make the archive of a release."""
-    history = ["git", "-C", FOLDER.parents[2], "archive", "--prefix=tidefs/", commit, *PRODUCT]
+    history = ["git", "-C", DIRECTORY.parents[2], "archive", "--prefix=tidefs/", commit, *PRODUCT]
     tree = subprocess.run(history, capture_output=True, check=True).stdout
-    FOLDER.mkdir(exist_ok=True)
+    DIRECTORY.mkdir(exist_ok=True)
     with (
         tarfile.open(fileobj=io.BytesIO(tree)) as found,
-        tarfile.open(FOLDER / f"{commit}.tar.xz", "w:xz", preset=9) as packed,
+        tarfile.open(DIRECTORY / f"{commit}.tar.xz", "w:xz", preset=9) as packed,
     ):
         for member in found:
             if member.name.endswith(".py"):

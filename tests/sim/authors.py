@@ -431,7 +431,7 @@ class Author(Sharer):
     async def _complete(self, edit: Edit) -> None:
         edit.ended, edit.is_complete = trio.current_time(), True
         if edit.style is Style.DATABASE or self._random.random() < 0.2:
-            await self._try("fsync /", partial(self.user.sync_folder, ()))
+            await self._try("fsync /", partial(self.user.sync_directory, ()))
             edit.synced = trio.current_time()
 
     async def _read(self, opened: OpenEdit, file: OpenFile) -> bytes:

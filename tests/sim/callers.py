@@ -37,7 +37,7 @@ from .objects import (
     Write,
 )
 
-FOLDERS = ("f", "g")
+DIRECTORIES = ("f", "g")
 NAMES = ("a", "b", "c")
 REGISTERS = ("r", "s")
 XATTR = b"user.value"
@@ -74,22 +74,22 @@ Mount = Callable[[Ports, Callable[[Metaservers], Awaitable[None]], str], Awaitab
 class Places(NamedTuple):
     """The inodes of what the callers work on."""
 
-    folders: dict[str, int]
+    directories: dict[str, int]
     registers: dict[str, int]
 
 
 async def prepare(metaservers: Metaservers, root: int) -> Places:
-    """Make the folders and registers, before anything goes wrong."""
-    folders, registers = {}, {}
-    for name in FOLDERS:
+    """Make the directories and registers, before anything goes wrong."""
+    directories, registers = {}, {}
+    for name in DIRECTORIES:
         made = await metaservers.call(
             meta.MakeDirectory(root, b"of-%b" % name.encode(), 0o755, 0, 0)
         )
-        folders[name] = made.attributes.inode
+        directories[name] = made.attributes.inode
     for name in REGISTERS:
         made = await metaservers.call(_create(root, b"of-%b" % name.encode(), 0))
         registers[name] = made.attributes.inode
-    return Places(folders, registers)
+    return Places(directories, registers)
 
 
 def _create(parent: int, name: bytes, uid: int) -> meta.Create:
@@ -201,9 +201,9 @@ class Caller(Process):
 
     def _something(self) -> object:
         chance = self._random
-        name, other = chance.sample([f"{f}/{n}" for f in FOLDERS for n in NAMES], 2)
+        name, other = chance.sample([f"{f}/{n}" for f in DIRECTORIES for n in NAMES], 2)
         register = chance.choice(REGISTERS)
-        looks = (Look(name), List(chance.choice(FOLDERS)), Read(register))
+        looks = (Look(name), List(chance.choice(DIRECTORIES)), Read(register))
         if self._only_reads or chance.random() < 0.3:
             return chance.choice(looks)
         self._next_tag += 1
@@ -240,8 +240,8 @@ class Caller(Process):
                 return meta.Rename(*self._at(name), *self._at(new_name), flags)
             case Look(name):
                 return meta.Lookup(*self._at(name))
-            case List(folder):
-                return meta.ReadDirectory(self._places.folders[folder], 0, len(NAMES) + 1)
+            case List(directory):
+                return meta.ReadDirectory(self._places.directories[directory], 0, len(NAMES) + 1)
         raise AssertionError(what)
 
     def _of_register(self, what: object) -> Request[Any]:
@@ -253,15 +253,17 @@ class Caller(Process):
         return kind(inode, XATTR)
 
     def _at(self, name: str) -> tuple[int, bytes]:
-        folder, _, last = name.partition("/")
-        return self._places.folders[folder], last.encode()
+        directory, _, last = name.partition("/")
+        return self._places.directories[directory], last.encode()
 
     def _answer(self, what: object, reply: Any) -> object:
         match what:
             case Look():
                 return reply.attributes.uid
-            case List(folder):
-                found = [(f"{folder}/{e.name.decode()}", e.attributes.uid) for e in reply.entries]
+            case List(directory):
+                found = [
+                    (f"{directory}/{e.name.decode()}", e.attributes.uid) for e in reply.entries
+                ]
                 return tuple(sorted(found))
             case Read():
                 return int(reply.value)

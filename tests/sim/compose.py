@@ -28,7 +28,7 @@ from tidefs.fs.process.config import Duration, Size
 from tidefs.fs.rpc import handshake
 from tidefs.metaserver.config import MemberConfig, MetaserverConfig
 from tidefs.metaserver.node import run_node as run_metaserver
-from tidefs.metaserver.storage.data_folder import format_folder
+from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from .admin import Admin
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 CLUSTER_ID = "simulated"
 GARBAGE_GRACE_MS = 5_000
 PUBLISHED_LATE_S = 0.5
-PATIENCE_MS = 3_600_000
+TIMEOUT_MS = 3_600_000
 
 
 async def build_cluster(
@@ -97,7 +97,7 @@ def _metaserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -
 async def _format(member: Server, founders: list[ServerPlace] | None) -> None:
     """Before the machine is given to anybody: power does not fail meanwhile."""
     identity = handshake.Identity(CLUSTER_ID, METASERVER, member.place.server)
-    await format_folder(member.disk, identity, "data", founders)
+    await format_directory(member.disk, identity, "data", founders)
 
 
 def _chunkserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -> Server:
@@ -134,8 +134,8 @@ def metaserver_config(
             MemberConfig(server=place.server, host=place.host, addresses=place.addresses)
             for place in members
         ],
-        raft_heartbeat=Duration(options.patience.heartbeat_ms),
-        election_timeout=Duration(options.patience.election_ms),
+        raft_heartbeat=Duration(options.timeout.heartbeat_ms),
+        election_timeout=Duration(options.timeout.election_ms),
         replicas=options.replicas,
         repair_after=Duration(8_000),
         garbage_grace=Duration(GARBAGE_GRACE_MS),
@@ -171,7 +171,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 Identity(cluster.addresses(), host, pid=1),
                 MountOptions(mode=mode_named(options.mode), write_back=options.writes_back),
                 nursery,
-                timeout_ms=PATIENCE_MS,
+                timeout_ms=TIMEOUT_MS,
             )
             if client.disconnection is not None:
                 cluster.mounts[host] = client
@@ -200,7 +200,7 @@ def open_session(cluster: Cluster) -> Mount:
         async with trio.open_nursery() as nursery:
             metaservers = MetaClient(ports, cluster.addresses(), SessionOwner(host, 1))
             nursery.start_soon(metaservers.run)
-            await metaservers.wait_linked(PATIENCE_MS)
+            await metaservers.wait_linked(TIMEOUT_MS)
             with cluster.watch.locks.connected(
                 host, KnownLease(metaservers), ports.clock.monotonic_ns
             ):

@@ -5,7 +5,7 @@ Faults it injects, and why each is one that a real disk has:
 - ``crash``: the machine loses power. Of each 4 KiB page that was written and not synced, stable
   storage holds the old content, the new one, or a mixture of 512-byte sectors of both. A file
   whose size changed has the old size, the new one, or one in between. Of the names that were made,
-  renamed or removed and whose folder was not synced, a prefix (in the order done) is there.
+  renamed or removed and whose directory was not synced, a prefix (in the order done) is there.
 - ``kill``: only the process dies; the page cache stays. Files it had open cannot be used any more.
 - ``die_after_writes``: the process dies in the middle of a write, of which a prefix is done. From
   then on whatever it does with the disk raises ``Died``, until ``kill``.
@@ -112,7 +112,8 @@ class Change(NamedTuple):
 
     removed: str | None
     made: str | None
-    inode: Inode | None  # None with ``made``: a folder, with ``removed`` also: one that was moved
+    # None with ``made``: a directory, with ``removed`` also: one that was moved
+    inode: Inode | None
 
 
 class CrashFile:
@@ -148,8 +149,8 @@ class CrashFile:
         dying = self._disk.count_write()
         if dying is not None:
             data = data[: dying.below(len(data) + 1)]
-        room = self._disk.take_room(self._inode, offset, len(data))
-        kept = data[:room]
+        space = self._disk.take_space(self._inode, offset, len(data))
+        kept = data[:space]
         if kept:
             end = offset + len(kept)
             if end > len(self._inode.cache):
@@ -159,7 +160,7 @@ class CrashFile:
         if dying is not None:
             self._disk.dead = True
             raise Died
-        if room < len(data):
+        if space < len(data):
             raise TideError(Code.NO_SPACE, f"writing {self._path}")
 
     async def sync(self) -> None:
@@ -206,7 +207,7 @@ class CrashFile:
 
     def allocate(self, offset: int, length: int) -> None:
         self._check()
-        if self._disk.take_room(self._inode, offset, length) < length:
+        if self._disk.take_space(self._inode, offset, length) < length:
             raise TideError(Code.NO_SPACE, f"allocating {self._path}")
         if offset + length > len(self._inode.cache):
             self._inode.resize(offset + length)
@@ -235,9 +236,9 @@ class CrashDisk:
         self._randomness = randomness
         self._boots = 1
         self._files: dict[str, Inode] = {}
-        self._folders: set[str] = {""}
+        self._directories: set[str] = {""}
         self._stable_files: dict[str, Inode] = {}
-        self._stable_folders: set[str] = {""}
+        self._stable_directories: set[str] = {""}
         self._changes: list[Change] = []
         self._used_bytes = 0
         self._writes_left: int | None = None
@@ -248,10 +249,10 @@ class CrashDisk:
     def open(self, path: str, *, create: bool = False) -> File:
         self.check_alive()
         inode = self._files.get(path)
-        if path in self._folders:
+        if path in self._directories:
             raise TideError(Code.IS_A_DIRECTORY, f"opening {path}")
         if inode is None:
-            self._need_folder(path)
+            self._need_directory(path)
             if not create:
                 raise TideError(Code.NO_ENTRY, f"opening {path}")
             inode = self._files[path] = Inode()
@@ -259,73 +260,75 @@ class CrashDisk:
         return CrashFile(self, path, inode)
 
     def exists(self, path: str) -> bool:
-        return path in self._files or _plain(path) in self._folders
+        return path in self._files or _plain(path) in self._directories
 
     def names(self, path: str) -> list[str]:
-        folder = _plain(path)
-        if folder not in self._folders:
-            code = Code.NOT_A_DIRECTORY if folder in self._files else Code.NO_ENTRY
+        directory = _plain(path)
+        if directory not in self._directories:
+            code = Code.NOT_A_DIRECTORY if directory in self._files else Code.NO_ENTRY
             raise TideError(code, f"listing {path}")
-        prefix = f"{folder}/" if folder else ""
+        prefix = f"{directory}/" if directory else ""
         start = len(prefix)
         below = [name for name in self._files if name.startswith(prefix)]
-        below += [name for name in self._folders if name.startswith(prefix)]
+        below += [name for name in self._directories if name.startswith(prefix)]
         return sorted(name[start:] for name in below if name and "/" not in name[start:])
 
-    def make_folder(self, path: str) -> None:
-        folder = ""
+    def make_directory(self, path: str) -> None:
+        directory = ""
         for name in _plain(path).split("/"):
-            folder = f"{folder}/{name}" if folder else name
-            if folder in self._files:
-                raise TideError(Code.NOT_A_DIRECTORY, f"making the folder {folder}")
-            if folder and folder not in self._folders:
-                self._folders.add(folder)
-                self._changes.append(Change(None, folder, None))
+            directory = f"{directory}/{name}" if directory else name
+            if directory in self._files:
+                raise TideError(Code.NOT_A_DIRECTORY, f"making the folder {directory}")
+            if directory and directory not in self._directories:
+                self._directories.add(directory)
+                self._changes.append(Change(None, directory, None))
 
     def rename(self, path: str, new_path: str) -> None:
         self.check_alive()
-        if path in self._folders:
-            self._rename_folder(path, new_path)
+        if path in self._directories:
+            self._rename_directory(path, new_path)
             return
         if path not in self._files:
             raise TideError(Code.NO_ENTRY, f"renaming {path}")
-        self._need_folder(new_path)
+        self._need_directory(new_path)
         replaced = self._files.get(new_path)
         if replaced is not None:
             self._used_bytes -= len(replaced.allocated) * PAGE_BYTES
         inode = self._files[new_path] = self._files.pop(path)
         self._changes.append(Change(path, new_path, inode))
 
-    def _rename_folder(self, path: str, new_path: str) -> None:
+    def _rename_directory(self, path: str, new_path: str) -> None:
         """What it holds goes with it, also what is not on stable storage."""
         assert not self.exists(new_path), f"{new_path} is in the way of {path}"
-        self._need_folder(new_path)
+        self._need_directory(new_path)
         self._files = {_moved(name, path, new_path): inode for name, inode in self._files.items()}
-        self._folders = {_moved(name, path, new_path) for name in self._folders}
+        self._directories = {_moved(name, path, new_path) for name in self._directories}
         self._changes = [_moved_change(change, path, new_path) for change in self._changes]
         self._changes.append(Change(path, new_path, None))
 
     def remove(self, path: str) -> None:
         self.check_alive()
-        folder = _plain(path)
-        if not self.exists(folder):
+        directory = _plain(path)
+        if not self.exists(directory):
             raise TideError(Code.NO_ENTRY, f"removing {path}")
-        for name in sorted(name for name in self._files if _within(name, folder)):
+        for name in sorted(name for name in self._files if _within(name, directory)):
             self._used_bytes -= len(self._files.pop(name).allocated) * PAGE_BYTES
             self._changes.append(Change(name, None, None))
-        for name in sorted((name for name in self._folders if _within(name, folder)), key=len):
-            self._folders.discard(name)
+        for name in sorted(
+            (name for name in self._directories if _within(name, directory)), key=len
+        ):
+            self._directories.discard(name)
             self._changes.append(Change(name, None, None))
 
     async def remove_large(self, path: str) -> None:
         await self.wait_for_device()
         self.remove(path)
 
-    async def sync_folder(self, path: str) -> None:
-        folder = _plain(path)
-        if folder not in self._folders:
+    async def sync_directory(self, path: str) -> None:
+        directory = _plain(path)
+        if directory not in self._directories:
             raise TideError(Code.NO_ENTRY, f"syncing the folder {path}")
-        mine = [change for change in self._changes if _touches(change, folder)]
+        mine = [change for change in self._changes if _touches(change, directory)]
         await self.wait_for_device()
         self.check_alive()
         for change in mine:
@@ -354,16 +357,18 @@ class CrashDisk:
         for change in self._changes[: randomness.below(len(self._changes) + 1)]:
             self._make_stable(change)
         self._changes.clear()
-        self._folders = {
-            name for name in self._stable_folders if _ancestors(name) <= self._stable_folders
+        self._directories = {
+            name
+            for name in self._stable_directories
+            if _ancestors(name) <= self._stable_directories
         }
         self._files = {
             path: inode
             for path, inode in self._stable_files.items()
-            if _parent(path) in self._folders
+            if _parent(path) in self._directories
         }
         self._stable_files = dict(self._files)
-        self._stable_folders = set(self._folders)
+        self._stable_directories = set(self._directories)
         for path in sorted(self._files):
             self._files[path].crash(randomness)
         allocated = sum(len(inode.allocated) for inode in self._files.values())
@@ -420,7 +425,7 @@ class CrashDisk:
         self._writes_left -= 1
         return None if self._writes_left else self._dying
 
-    def take_room(self, inode: Inode, offset: int, length: int) -> int:
+    def take_space(self, inode: Inode, offset: int, length: int) -> int:
         """Allocate pages for a write, in order; how many of its bytes found room."""
         if not length:
             return 0
@@ -436,11 +441,11 @@ class CrashDisk:
         """So many pages are free again."""
         self._used_bytes -= pages * PAGE_BYTES
 
-    def _need_folder(self, path: str) -> None:
+    def _need_directory(self, path: str) -> None:
         parent = _parent(path)
         if parent in self._files:
             raise TideError(Code.NOT_A_DIRECTORY, f"opening {path}")
-        if parent not in self._folders:
+        if parent not in self._directories:
             raise TideError(Code.NO_ENTRY, f"opening {path}")
 
     def _make_stable(self, change: Change) -> None:
@@ -449,17 +454,17 @@ class CrashDisk:
                 _moved(name, change.removed, change.made): inode
                 for name, inode in self._stable_files.items()
             }
-            self._stable_folders = {
-                _moved(name, change.removed, change.made) for name in self._stable_folders
+            self._stable_directories = {
+                _moved(name, change.removed, change.made) for name in self._stable_directories
             }
             return
         if change.removed is not None:
             self._stable_files.pop(change.removed, None)
-            self._stable_folders.discard(change.removed)
+            self._stable_directories.discard(change.removed)
         if change.made is not None and change.inode is not None:
             self._stable_files[change.made] = change.inode
         elif change.made is not None:
-            self._stable_folders.add(change.made)
+            self._stable_directories.add(change.made)
 
 
 def _plain(path: str) -> str:
@@ -470,25 +475,25 @@ def _parent(path: str) -> str:
     return path.rpartition("/")[0]
 
 
-def _within(path: str, folder: str) -> bool:
-    return path == folder or path.startswith(folder + "/")
+def _within(path: str, directory: str) -> bool:
+    return path == directory or path.startswith(directory + "/")
 
 
-def _ancestors(folder: str) -> set[str]:
+def _ancestors(directory: str) -> set[str]:
     found = {""}
-    while folder:
-        found.add(folder)
-        folder = _parent(folder)
+    while directory:
+        found.add(directory)
+        directory = _parent(directory)
     return found
 
 
 def _moved(name: str, path: str, new_path: str) -> str:
-    """A name, after the folder ``path`` became ``new_path``."""
+    """A name, after the directory ``path`` became ``new_path``."""
     return new_path + name[len(path) :] if _within(name, path) else name
 
 
 def _moved_change(change: Change, path: str, new_path: str) -> Change:
-    """One of what is in the folder, of which the folder's own name is no part."""
+    """One of what is in the directory, of which the directory's own name is no part."""
 
     def moved(name: str | None) -> str | None:
         return _moved(name, path, new_path) if name is not None and name != path else name
@@ -496,9 +501,9 @@ def _moved_change(change: Change, path: str, new_path: str) -> Change:
     return Change(moved(change.removed), moved(change.made), change.inode)
 
 
-def _touches(change: Change, folder: str) -> bool:
+def _touches(change: Change, directory: str) -> bool:
     return any(
-        path is not None and _parent(path) == folder for path in (change.removed, change.made)
+        path is not None and _parent(path) == directory for path in (change.removed, change.made)
     )
 
 

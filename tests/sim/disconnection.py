@@ -21,7 +21,7 @@ LOOK_AGAIN_S = 0.5
 OF_REMOVED = (Kind.UPDATE_REMOVE, Kind.UPDATE_UPDATE)
 """The conflicts of a file that was removed, or replaced."""
 KEPT = re.compile(r"(?<!\S)aside/[\w.-]*\w")
-"""A file in the folder of the cache, in a text for people."""
+"""A file in the directory of the cache, in a text for people."""
 
 
 def disconnections(cluster: Cluster) -> Iterator[tuple[str, Disconnection]]:

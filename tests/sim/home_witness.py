@@ -1,5 +1,5 @@
-"""Witnesses that are mostly at home: each mount has folders and files that others look at now and
-then. So it makes most of its changes first, and tells the servers later.
+"""Witnesses that are mostly at home: each mount has directories and files that others look at now
+and then. So it makes most of its changes first, and tells the servers later.
 
 When it dies, what others see must be a beginning of what it did: see ``lives.py``.
 """
@@ -56,7 +56,7 @@ class HomeWitness(NameWitness, ByteWitness):
 
     async def prepare(self, user: User) -> None:
         if self._makes_home:
-            await self._make_folders(user)
+            await self._make_directories(user)
             for shared in self._shared:
                 await (await make(user, shared.path)).close()
 
@@ -101,7 +101,7 @@ class HomeWitness(NameWitness, ByteWitness):
         return self._some_name() if is_strange else self._random.choice(sorted(names))
 
     def _be_in(self, home: int) -> None:
-        self._folders = (f"f{home}", f"g{home}")
+        self._directories = (f"f{home}", f"g{home}")
         self._shared = [SharedFile(f"own{home}", 1_500, 4, appends=False)]
         if self._on_chunks:
             large = SharedFile(f"large{home}", CHECKSUM_BLOCK_BYTES, 3, appends=False)

@@ -121,8 +121,8 @@ class Housekeeper(Process):
     async def _tighten(self, metaservers: Metaservers, volume: Volume) -> None:
         """For a moment there is room for hardly anything."""
         self.cluster.conditions.disk_was_full = True
-        room = self._random.choice((1, 1_000, 100_000))
-        tight = Settings(bytes_max=volume.stored_bytes + room, inodes_max=volume.inodes + 2)
+        space = self._random.choice((1, 1_000, 100_000))
+        tight = Settings(bytes_max=volume.stored_bytes + space, inodes_max=volume.inodes + 2)
         await self._ask(metaservers, SetVolume(volume.root, tight))
         await trio.sleep(self._random.uniform(0, 2 * PAUSE_MAX_S))
         await self._ask(metaservers, SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))

@@ -37,7 +37,7 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
-from tidefs.client.vfs.interface import FileSystem, Opened, PromisedCaches
+from tidefs.client.vfs.interface import FileSystem, LeasedCaches, Opened
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import TideError
 
@@ -94,7 +94,7 @@ class _Inode:
 class Kernel:
     """Of one mount. Implements ``KernelCaches``, and what ``Mappings`` needs of the notices."""
 
-    promises: PromisedCaches | None = None
+    leases: LeasedCaches | None = None
     reads_files = False
 
     def __init__(self, vfs: FileSystem, seed: str, *, copies: bool = False) -> None:

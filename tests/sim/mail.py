@@ -1,11 +1,11 @@
 """Applications that deliver mail: whoever was told that a message is delivered finds it there.
 
-Each has a folder with a mailbox, to which it appends, mostly under a lock; and now and then it
+Each has a directory with a mailbox, to which it appends, mostly under a lock; and now and then it
 removes it, for a new one. All of them, on all mounts, take numbers from one spool: a number is
-whose file of that name is there when the folder was synced.
+whose file of that name is there when the directory was synced.
 
-A disk may be full, and a session may end. Then some call on the file or folder fails between the
-write and the end of its close, or the sync of the folder: an error is allowed, silence is not.
+A disk may be full, and a session may end. Then some call on the file or directory fails between the
+write and the end of its close, or the sync of the directory: an error is allowed, silence is not.
 """
 
 import os
@@ -71,7 +71,7 @@ class Mailer(Sharer):
     ) -> None:
         """``sync``: what is only closed may be lost, so it is synced before."""
         super().__init__(cluster, name)
-        self._folder: Path = (name.encode(),)
+        self._directory: Path = (name.encode(),)
         self._number = number
         self._spool = spool
         self._length_max = length_max
@@ -81,7 +81,7 @@ class Mailer(Sharer):
         self._box: Journal | None = None
 
     async def prepare(self, user: User) -> None:
-        await user.mkdir(self._folder, 0o755)
+        await user.mkdir(self._directory, 0o755)
         if self._number == 0:
             await user.mkdir(SPOOL, 0o755)
 
@@ -103,11 +103,11 @@ class Mailer(Sharer):
     async def _make_box(self) -> None:
         """With a name that it has not tried before."""
         self._boxes += 1
-        path = (*self._folder, b"%d" % self._boxes)
+        path = (*self._directory, b"%d" % self._boxes)
         await self._make(path)
         if self._sync:
-            sync = partial(self.user.sync_folder, self._folder)
-            await self._ask(f"sync {as_text(self._folder)}", sync)
+            sync = partial(self.user.sync_directory, self._directory)
+            await self._ask(f"sync {as_text(self._directory)}", sync)
         await self._close_all()
         self._box = Journal(path, sync=self._sync)
 
@@ -154,7 +154,7 @@ class Mailer(Sharer):
             self._spool.passed(number)
             return
         await self._wait(WRITE_BACK_MS / 1000)  # by then the servers may know of it, or not
-        sync = partial(self.user.sync_folder, SPOOL)
+        sync = partial(self.user.sync_directory, SPOOL)
         await self._ask(f"sync {as_text(SPOOL)}", sync)
         self._spool.take(number, uid)
         await self._close_all()

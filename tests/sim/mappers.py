@@ -30,7 +30,7 @@ from .visitors import Ledger
 
 T = TypeVar("T")
 
-FOLDER: Path = (b"mapped",)
+DIRECTORY: Path = (b"mapped",)
 UNIT_BYTES = PAGESIZE // 8
 PAGES = 2
 """Of each file are used: the last ones."""
@@ -64,7 +64,7 @@ class Mapper(Sharer):
         on_chunks: bool,
     ) -> None:
         super().__init__(cluster, name)
-        self.base = FOLDER
+        self.base = DIRECTORY
         self._number = number
         self._ledger = ledger
         self._place = place
@@ -172,7 +172,7 @@ class Mapper(Sharer):
         read = partial(visit.file.read, units[0] * UNIT_BYTES, len(units) * UNIT_BYTES)
         called = self._ledger.now()
         tags = visit.shared.tags(await self._of_file(f"read {visit.shared.name} {units}", read))
-        is_now = self._place.mode.promises and not self._place.mode.sessions
+        is_now = self._place.mode.leases and not self._place.mode.sessions
         self._saw(visit, units, tags, called if is_now else visit.since, called)
 
     def _saw(

@@ -23,13 +23,13 @@ from .mutations_locks import BROKEN_LOCKS
 from .mutations_mounts import BROKEN_MOUNTS
 from .mutations_sessions import BROKEN_SESSIONS
 from .mutations_silence import BROKEN_SILENCE
-from .options import Patience
+from .options import Timeout
 from .watched_disk import NEVER, Lie
 
 
-def late_below(folders: str | tuple[str, ...], delay_s: float) -> Lie:
-    """Syncs of files in these folders are done so long after they returned."""
-    return lambda path: delay_s if path.startswith(folders) else 0.0
+def late_below(directories: str | tuple[str, ...], delay_s: float) -> Lie:
+    """Syncs of files in these directories are done so long after they returned."""
+    return lambda path: delay_s if path.startswith(directories) else 0.0
 
 
 # --- consensus, broken -------------------------------------------------------------------------
@@ -123,7 +123,7 @@ MUTATIONS: dict[str, Mutation] = {
     "commits-old-terms": Mutation(
         patched=patching(Leadership, "advance_commit_index", _commits_old_terms),
         options=GROUP
-        | {"pause_max_s": 0.2, "patience": Patience(150, 600)}
+        | {"pause_max_s": 0.2, "timeout": Timeout(150, 600)}
         | {"faults": ("crash_new_leader", "crash_new_leader", "kill_leader")},
     ),
     "votes-before-sync": Mutation(

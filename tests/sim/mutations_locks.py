@@ -10,7 +10,7 @@ from tidefs.client.locks.manager import LockManager
 from tidefs.client.vfs.append import Appender, _Turn
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.session_locks import SessionLocks
-from tidefs.metaserver.sessions.leases import Leases
+from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.locks.wait_queue import Arbiter
 from tidefs.metaserver.state.operations import sessions
 
@@ -45,7 +45,7 @@ def _old_tokens(take: Any) -> Any:
 def _short_leases(begin: Any) -> Any:
     """A session is over before its client knows."""
 
-    def begin_short(self: Leases, lease_ms: int, **earlier: int) -> None:
+    def begin_short(self: SessionLeases, lease_ms: int, **earlier: int) -> None:
         begin(self, lease_ms, **earlier)
         self._wait_ns //= 2
 
@@ -107,7 +107,7 @@ BROKEN_LOCKS: dict[str, Mutation] = {
     ),
     "old-tokens": Mutation(patched=patching(Arbiter, "take", _old_tokens), options=LOCKING),
     "short-leases": Mutation(
-        patched=patching(Leases, "__init__", _short_leases),
+        patched=patching(SessionLeases, "__init__", _short_leases),
         options={**LOCKING, "faults": ("freeze_client", "strand_client")},
     ),
     "unlocks-before-flush": Mutation(

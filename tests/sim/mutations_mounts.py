@@ -15,8 +15,8 @@ from tidefs.client.servers.future import settled
 from tidefs.client.vfs.attributes import InodeAttributes
 from tidefs.client.vfs.directories import Directories
 from tidefs.client.vfs.files import FileOperations
+from tidefs.client.vfs.leases import Leases
 from tidefs.client.vfs.paged_files import PagedFiles
-from tidefs.client.vfs.promises import Promises
 from tidefs.client.vfs.recalls import Recalls
 from tidefs.fs.codec import Buffer
 from tidefs.fs.limits import CACHE_BLOCK_BYTES, WRITE_BACK_MS
@@ -116,7 +116,7 @@ def _recalls_late(end: Any) -> Any:
     """Others are told of a change once it is done."""
 
     def recall_and_end(self: Coherence, pending: PendingChange) -> None:
-        self._recalls.send(self._promises.recall(pending.session, pending.inodes))
+        self._recalls.send(self._leases.recall(pending.session, pending.inodes))
         end(self, pending)
 
     return recall_and_end
@@ -134,7 +134,7 @@ def _forgets_who_goes(disconnected: Any) -> Any:
     return disconnected_and_over
 
 
-def _awaits_nobody(_others_may_have_promises: Any) -> Any:
+def _awaits_nobody(_others_may_have_leases: Any) -> Any:
     return lambda self, session: False
 
 
@@ -201,7 +201,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     "shows-old-pages": Mutation(patched=patching(Mappings, "__init__", nothing), options=MAPPINGS),
     "ignores-recalls": Mutation(patched=patching(Recalls, "recalled", nothing), options=STRICT),
     "lets-go-while-it-reads": Mutation(
-        patched=patching(Recalls, "_give_back_promises", nothing_soon), options=STRICT_BYTES
+        patched=patching(Recalls, "_give_back_leases", nothing_soon), options=STRICT_BYTES
     ),
     "believes-after-its-lease": Mutation(
         patched=patching(AttributesCache, "__init__", _lease_for_ever),
@@ -215,7 +215,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
         options={**STRICT, "faults": ("reset", "reset", "partition"), "think_max_s": 0.3},
     ),
     "writes-without-claim": Mutation(
-        patched=patching(Promises, "claim", nothing_soon), options=STRICT_BYTES
+        patched=patching(Leases, "claim", nothing_soon), options=STRICT_BYTES
     ),
     "recalls-nothing": Mutation(patched=patching(Coherence, "is_free", _consents), options=STRICT),
     "recalls-late": Mutation(
@@ -230,7 +230,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "awaits-nobody": Mutation(
         patched=all_of(
-            patching(GracePeriod, "others_may_have_promises", _awaits_nobody),
+            patching(GracePeriod, "others_may_have_leases", _awaits_nobody),
             patching(GracePeriod, "others_may_have_changes", _awaits_nobody),
         ),
         options={**STRICT, **LOSING_LEADERS},

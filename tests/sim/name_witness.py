@@ -1,4 +1,4 @@
-"""Witnesses of names: who makes, links, renames, removes, looks and lists in two folders."""
+"""Witnesses of names: who makes, links, renames, removes, looks and lists in two directories."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -12,7 +12,7 @@ from .objects import NO_ENTRY, Create, Link, List, Rename, Stat, Unlink
 from .user import CALLER, OpenFile, User
 from .witness import Witness, is_done
 
-FOLDERS = ("d", "e")
+DIRECTORIES = ("d", "e")
 NAMES = ("a", "b", "c")
 """With one more than these a listing would take two requests, and be of two moments."""
 
@@ -28,7 +28,7 @@ DOINGS = (
 class NameWitness(Witness):
     """One of them. A file is known by its owner, which is the tag."""
 
-    _folders = FOLDERS
+    _directories = DIRECTORIES
     _rename_flags = (
         *(RenameFlags.NONE, RenameFlags.NONE),
         *(RenameFlags.NOREPLACE, RenameFlags.EXCHANGE),
@@ -36,11 +36,11 @@ class NameWitness(Witness):
 
     async def prepare(self, user: User) -> None:
         if self._is_first:
-            await self._make_folders(user)
+            await self._make_directories(user)
 
-    async def _make_folders(self, user: User) -> None:
-        for folder in self._folders:
-            await user.mkdir((folder.encode(),), 0o755)
+    async def _make_directories(self, user: User) -> None:
+        for directory in self._directories:
+            await user.mkdir((directory.encode(),), 0o755)
 
     async def _witness_something(self) -> None:
         doing = self._random.choice(LOOKS if self._only_looks else DOINGS)
@@ -92,9 +92,9 @@ class NameWitness(Witness):
         await self._witness(Stat(name), self._looking(name), _tag_and_links)
 
     async def _list(self) -> None:
-        folder = self._random.choice(self._folders)
-        entries = partial(self.user.entries, (folder.encode(),))
-        await self._witness(List(folder), entries, partial(_names_and_tags, folder))
+        directory = self._random.choice(self._directories)
+        entries = partial(self.user.entries, (directory.encode(),))
+        await self._witness(List(directory), entries, partial(_names_and_tags, directory))
 
     def _refusal(self, what: object, error: TideError) -> str | None:
         """A file that lost its last name is gone sooner or later, and its inode with it."""
@@ -107,7 +107,7 @@ class NameWitness(Witness):
         return partial(self.user.look, _path(name))
 
     def _names(self) -> list[str]:
-        return [f"{folder}/{name}" for folder in self._folders for name in NAMES]
+        return [f"{directory}/{name}" for directory in self._directories for name in NAMES]
 
     def _some_name(self) -> str:
         return self._random.choice(self._names())
@@ -134,5 +134,5 @@ def _tag_and_links(found: Attributes) -> tuple[int, int]:
     return found.uid, found.links
 
 
-def _names_and_tags(folder: str, found: list[DirectoryEntry]) -> tuple[tuple[str, int], ...]:
-    return tuple(sorted((f"{folder}/{one.name.decode()}", one.attributes.uid) for one in found))
+def _names_and_tags(directory: str, found: list[DirectoryEntry]) -> tuple[tuple[str, int], ...]:
+    return tuple(sorted((f"{directory}/{one.name.decode()}", one.attributes.uid) for one in found))

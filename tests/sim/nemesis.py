@@ -216,11 +216,11 @@ class Nemesis(DisconnectionFaults):
         self._cluster.conditions.disk_was_full = True
         self._note(f"full disk {server.host}")
 
-        def make_room() -> None:
+        def make_space() -> None:
             self._note(f"room again {server.host}")
             disk.capacity_bytes = TOTAL_BYTES
 
-        self._for_a_while(4.0, make_room)
+        self._for_a_while(4.0, make_space)
 
     def _flip_bit(self) -> None:
         """In a chunk that every server that has it at all holds with the same bytes."""

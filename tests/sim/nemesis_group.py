@@ -23,7 +23,7 @@ GROUP_FAULTS = (
     *("crash_new_leader", "change_members"),
 )
 
-PROMISES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
+LEASES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
 """What the trace calls messages by which others rely on what is on the sender's disk."""
 
 
@@ -124,17 +124,17 @@ class GroupFaults(Faults):
         if leader is not None:
             self._stop_server(leader, machine=True)
 
-    def _crash_after_promise(self) -> None:
+    def _crash_after_lease(self) -> None:
         """The next time that a member sends such a message, its machine loses power."""
         member = self._random.choice(self._cluster.metaservers)
-        promise = self._random.choice(PROMISES)
+        lease = self._random.choice(LEASES)
         traps = self._cluster.network.on_sent
         if member.host in traps:
             return
-        self._note(f"{member.host} will crash after {promise}")
+        self._note(f"{member.host} will crash after {lease}")
 
         def sent(frames: list[str]) -> None:
-            if any(frame.startswith(promise) for frame in frames):
+            if any(frame.startswith(lease) for frame in frames):
                 traps.pop(member.host, None)
                 self._cluster.postman.after(0, lambda: self._stop_server(member, machine=True))
 

@@ -1,4 +1,4 @@
-"""What the objects of a history are, when nobody interferes: names in folders, registers, and
+"""What the objects of a history are, when nobody interferes: names in directories, registers, and
 locks (``lock_objects.py``), bytes (``byte_objects.py``) and attributes (``attribute_objects.py``)
 of files. Pure.
 
@@ -23,7 +23,7 @@ EXISTS, NO_ENTRY, NO_ATTRIBUTE = (
 """Refusals, by name: their numbers could be taken for tags."""
 
 Files: TypeAlias = tuple[tuple[str, int], ...]
-"""The names of all folders, sorted: (folder/name, tag)."""
+"""The names of all directories, sorted: (folder/name, tag)."""
 
 
 class Create(NamedTuple):
@@ -64,9 +64,9 @@ class Stat(NamedTuple):
 
 
 class List(NamedTuple):
-    """All names in one folder, with tags, sorted."""
+    """All names in one directory, with tags, sorted."""
 
-    folder: str
+    directory: str
 
 
 class Write(NamedTuple):
@@ -99,8 +99,8 @@ LOOKS = (
 
 
 def tree() -> Model:
-    """All of them together. Folders are one object, as renames go between them, but for those that
-    have a number: each has an object of its own."""
+    """All of them together. Directories are one object, as renames go between them, but for those
+    that have a number: each has an object of its own."""
     return Model((), _step, _object_of, only_looks)
 
 
@@ -111,7 +111,7 @@ def only_looks(what: object) -> bool:
 
 def _object_of(what: object) -> tuple[object, ...]:
     if isinstance(what, ON_NAMES):
-        name: str = getattr(what, "new_name", "") or getattr(what, "name", "") or what.folder  # type: ignore[union-attr]
+        name: str = getattr(what, "new_name", "") or getattr(what, "name", "") or what.directory  # type: ignore[union-attr]
         return "names", name.partition("/")[0][1:]
     if isinstance(what, ON_LOCKS):
         return "lock", what.lock
@@ -160,12 +160,14 @@ def _do_with_names(files: dict[str, int], what: object) -> tuple[Files, object]:
         case Stat(name):
             names = [each for each, tag in files.items() if tag == files.get(name)]
             answer = (files[name], len(names)) if names else NO_ENTRY
-        case List(folder):
-            answer = tuple(sorted(each for each in files.items() if _folder(each[0]) == folder))
+        case List(directory):
+            answer = tuple(
+                sorted(each for each in files.items() if _directory(each[0]) == directory)
+            )
     return tuple(sorted(files.items())), answer
 
 
-def _folder(name: str) -> str:
+def _directory(name: str) -> str:
     return name.rpartition("/")[0]
 
 

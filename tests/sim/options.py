@@ -58,15 +58,13 @@ COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
 """The modes in which nobody works on what others may have changed long ago."""
 
 LINEARIZABLE = tuple(
-    name
-    for name in COHERENT
-    if MODES[name].promises or MODES[name].attributes.ground is Ground.NEVER
+    name for name in COHERENT if MODES[name].leases or MODES[name].attributes.ground is Ground.NEVER
 )
 """The modes in which nothing is believed that is not true. (Where files are opened as a whole, that
 is an operation, and so is a close.)"""
 
 
-class Patience(NamedTuple):
+class Timeout(NamedTuple):
     """How often a leader is heard, and how long a follower waits for it, in milliseconds."""
 
     heartbeat_ms: int
@@ -82,7 +80,7 @@ class Options:
     """
 
     members: int
-    patience: Patience
+    timeout: Timeout
     checkpoint_entries: int
     log_segment_bytes: int
     kept_state: bool
@@ -200,7 +198,7 @@ class Options:
         clients = chance.choice((1, 1, 2, 3)) if mounting else 0
         return cls(
             members=chance.choice((1, 3, 3, 3, 3, 5)),
-            patience=chance.choice((Patience(150, 600), Patience(250, 1000), Patience(400, 1600))),
+            timeout=chance.choice((Timeout(150, 600), Timeout(250, 1000), Timeout(400, 1600))),
             checkpoint_entries=chance.choice((10, 30, 100)),
             log_segment_bytes=chance.choice((1, 2, 8)) * KIB,
             kept_state=chance.random() < 0.5,

@@ -19,7 +19,7 @@ from .snapshot import Snapshot
 from .trace import Trace
 from .user import OpenFile, User, as_text
 
-FOLDER: Path = (b"shared",)
+DIRECTORY: Path = (b"shared",)
 NAMES = (b"a", b"b", b"c", b"d")
 TAGS = bytes((0xA1, 0xB2, 0xC3, 0xD4))
 """The only bytes that rivals write. Everybody else writes all values, so a leak shows."""
@@ -45,7 +45,7 @@ class Rival:
         self, name: str, seed: str, write_max_bytes: int, conditions: Conditions, trace: Trace
     ) -> None:
         self.name = name
-        self.base = FOLDER
+        self.base = DIRECTORY
         self.tree = Tree()  # nothing is known of it
         self._tag = TAGS[hash_of(name) % len(TAGS)]
         self._random = random.Random(seed)

@@ -55,7 +55,7 @@ from .workload import Worker
 SAFETY_MAX_S = 60.0
 MAJORITY_MAX_S = 10.0
 """So soon somebody new is served, once a majority of the members is healed."""
-PROMISED_MAX_S = 1.25 * SESSION_LEASE_MS / 1000
+LEASED_MAX_S = 1.25 * SESSION_LEASE_MS / 1000
 """And so much later where mounts that are gone, and were promised something, are waited for."""
 LIVENESS_MAX_S = 300.0
 SESSIONS_END_S = 60.0
@@ -118,9 +118,9 @@ class Scenario:
         self._make_sharers(cluster, clients)
         self._make_witnesses(cluster, clients)
         cluster.on_power_loss.append(self._lose_power)
-        with trio.move_on_after(LIVENESS_MAX_S) as patience:
+        with trio.move_on_after(LIVENESS_MAX_S) as timeout:
             await self._prepare(cluster)
-        if patience.cancelled_caught:
+        if timeout.cancelled_caught:
             raise ViolationError("a healthy cluster does not come up")
         cluster.admin.start()
         for client in clients:
@@ -261,7 +261,7 @@ class Scenario:
             keeper = Housekeeper(cluster, open_session(cluster), self._options.replicas)
             cluster.callers.append(keeper)
 
-        async def make_folders(user: User) -> None:
+        async def make_directories(user: User) -> None:
             for base in () if self._options.volumes or offline.has_volumes else bases:
                 await user.mkdir(base, 0o755)
             for application in self._applications:
@@ -275,7 +275,7 @@ class Scenario:
         if offline.has_volumes:
             await self._speak(cluster, "maker", offline.make_volumes)
         if self._applications:
-            await self._visit(cluster, "first", make_folders)
+            await self._visit(cluster, "first", make_directories)
         if self._options.limited_access:
             await self._speak(cluster, "owner", offline.limit_access)
         if self._options.callers or self._options.lock_callers:
@@ -313,11 +313,11 @@ class Scenario:
             await metaservers.call(MakeDirectory(ROOT, b"probe", 0o755, 0, 0))
 
         most_s = MAJORITY_MAX_S
-        if mode_named(self._options.mode).promises:
-            most_s += PROMISED_MAX_S
-        with trio.move_on_after(most_s) as patience:
+        if mode_named(self._options.mode).leases:
+            most_s += LEASED_MAX_S
+        with trio.move_on_after(most_s) as timeout:
             await self._speak(cluster, "probe", change)
-        if patience.cancelled_caught:
+        if timeout.cancelled_caught:
             who = f"all but {absent.host}" if absent else "everything"
             raise ViolationError(f"healed {who} {most_s:.0f} s ago, and no change is done")
         if absent is not None and not absent.up and not absent.retired:
@@ -333,7 +333,7 @@ class Scenario:
                 await self._all_done(cluster)
                 await all_sent(cluster)
                 await check_agreement(cluster)
-                await self._room_is_given_back(cluster)
+                await self._space_is_given_back(cluster)
                 for client in cluster.clients:
                     client.release()
                 for client in cluster.clients:
@@ -348,7 +348,7 @@ class Scenario:
                     + "; ".join(stuck)
                 )
 
-    async def _room_is_given_back(self, cluster: Cluster) -> None:
+    async def _space_is_given_back(self, cluster: Cluster) -> None:
         """Nobody has a file open any more: so those without a name go, though the mounts live."""
         with trio.move_on_after(ORPHANS_MAX_S):
             while cluster.clients and orphans(cluster):  # noqa: ASYNC110 - the state tells nobody
@@ -394,7 +394,7 @@ class Scenario:
         workers = [application.worker for application in self._applications]
         if cluster.mounts:
             self._check_disconnection(cluster)
-        with trio.move_on_after(LIVENESS_MAX_S) as patience:
+        with trio.move_on_after(LIVENESS_MAX_S) as timeout:
             if workers:
                 await self._visit(cluster, "last", look)
             await check_servers(cluster, [] if cluster.mounts else workers)
@@ -410,7 +410,7 @@ class Scenario:
                 server.start()
             await check_servers(cluster, [])
             check_state(cluster)
-        if patience.cancelled_caught:
+        if timeout.cancelled_caught:
             raise ViolationError("the final checks do not come to an end")
 
     def _check_disconnection(self, cluster: Cluster) -> None:

@@ -23,7 +23,7 @@ from .user import OpenFile, User, as_text
 
 T = TypeVar("T")
 
-FOLDER: Path = (b"locked",)
+DIRECTORY: Path = (b"locked",)
 
 LOST = frozenset(
     {Code.SESSION_EXPIRED, Code.DEVICE_ERROR, Code.FENCED, Code.STALE_HANDLE, Code.NO_ATTRIBUTE}
@@ -47,7 +47,7 @@ class Sharer(ABC):
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
-        self.base = FOLDER
+        self.base = DIRECTORY
         self.tree = Tree()  # what it knows, it knows itself
         self._cluster = cluster
         self._random = random.Random(f"{cluster.seed} {name}")

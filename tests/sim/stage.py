@@ -19,7 +19,7 @@ from .compose import build_cluster, mount
 from .group_watch import GroupWatch
 from .inside import observed
 from .network import Weather
-from .options import Options, Patience
+from .options import Options, Timeout
 from .trace import Trace
 from .user import User
 
@@ -154,10 +154,10 @@ def play(scene: Scene, **options: Any) -> None:
                 cluster.network.weather = Weather()  # every message is one packet
                 for server in cluster.servers():
                     server.start()
-                with trio.move_on_after(QUIET_MAX_S) as patience:
+                with trio.move_on_after(QUIET_MAX_S) as timeout:
                     await scene(Stage(cluster, chosen, script, nursery))
                 nursery.cancel_scope.cancel()
-        assert not patience.cancelled_caught, "\n".join(["it does not end:", *script.tail])
+        assert not timeout.cancelled_caught, "\n".join(["it does not end:", *script.tail])
 
     determinism.run(main, 1)
 
@@ -165,7 +165,7 @@ def play(scene: Scene, **options: Any) -> None:
 PLAIN = replace(
     Options.draw(random.Random("stage"), None),
     members=1,
-    patience=Patience(150, 600),
+    timeout=Timeout(150, 600),
     checkpoint_entries=1_000,
     kept_state=False,
     chunkservers=1,

@@ -17,7 +17,7 @@ async def test_what_was_synced_survives_and_what_was_not_may_be_anything_of_both
         file = disk.open("f", create=True)
         file.write(0, [b"a" * 2 * PAGE_BYTES])
         await file.sync()
-        await disk.sync_folder("")
+        await disk.sync_directory("")
         file.write(0, [b"b" * PAGE_BYTES])
         disk.crash(SimulatedRandomness(f"crash {seed}"))
         found = await disk.open("f").read(0, 3 * PAGE_BYTES)
@@ -32,7 +32,7 @@ async def test_what_a_failed_sync_did_not_write_reads_as_written_until_the_power
     file = disk.open("f", create=True)
     file.write(0, [b"a" * PAGE_BYTES])
     await file.sync()
-    await disk.sync_folder("")
+    await disk.sync_directory("")
     file.write(0, [b"b" * 2 * PAGE_BYTES])
     disk.failing.add("f")
     with pytest.raises(TideError) as caught:
@@ -47,12 +47,12 @@ async def test_what_a_failed_sync_did_not_write_reads_as_written_until_the_power
     assert await disk.open("f").read(0, 2 * PAGE_BYTES) == b"a" * PAGE_BYTES + bytes(PAGE_BYTES)
 
 
-async def test_names_need_the_sync_of_their_folder():
+async def test_names_need_the_sync_of_their_directory():
     there = set()
     for seed in range(20):
         disk = disk_of(seed)
-        disk.make_folder("d")
-        await disk.sync_folder("")
+        disk.make_directory("d")
+        await disk.sync_directory("")
         await disk.open("d/f", create=True).sync()
         disk.crash(SimulatedRandomness(f"crash {seed}"))
         assert disk.exists("d")
@@ -65,7 +65,7 @@ async def test_a_synced_rename_leaves_exactly_the_new_name():
     disk.open("a", create=True).write(0, [b"x"])
     await disk.open("a").sync()
     disk.rename("a", "b")
-    await disk.sync_folder("")
+    await disk.sync_directory("")
     disk.crash(SimulatedRandomness("crash"))
     assert disk.paths() == ["b"]
     assert await disk.open("b").read(0, 9) == b"x"
@@ -114,28 +114,28 @@ async def test_a_flipped_bit_is_on_stable_storage():
     file = disk.open("f", create=True)
     file.write(0, [b"\0\0"])
     await file.sync()
-    await disk.sync_folder("")
+    await disk.sync_directory("")
     disk.flip_bit("f", 1, 3)
     disk.crash(SimulatedRandomness("crash"))
     assert await disk.open("f").read(0, 2) == b"\0\x08"
 
 
-async def test_a_folder_moves_with_all_it_holds_or_not_at_all():
+async def test_a_directory_moves_with_all_it_holds_or_not_at_all():
     for seed in range(20):
         disk = CrashDisk(SimulatedRandomness("x"))
-        disk.make_folder("a/new")
-        await disk.sync_folder("")
-        await disk.sync_folder("a")
+        disk.make_directory("a/new")
+        await disk.sync_directory("")
+        await disk.sync_directory("a")
         file = disk.open("a/new/f", create=True)
         file.write(0, [b"bytes"])
         await file.sync()
-        await disk.sync_folder("a/new")
+        await disk.sync_directory("a/new")
         disk.rename("a/new", "a/b")
         assert disk.names("a") == ["b"]
         assert disk.names("a/b") == ["f"]
         synced = seed % 2
         if synced:
-            await disk.sync_folder("a")
+            await disk.sync_directory("a")
         disk.crash(SimulatedRandomness(str(seed)))
         (name,) = disk.names("a")
         assert name == "b" or not synced
@@ -144,11 +144,11 @@ async def test_a_folder_moves_with_all_it_holds_or_not_at_all():
 
 async def test_what_was_not_synced_moves_along():
     disk = CrashDisk(SimulatedRandomness("x"))
-    disk.make_folder("a")
+    disk.make_directory("a")
     disk.open("a/f", create=True).write(0, [b"bytes"])
     disk.rename("a", "b")
     await disk.open("b/f").sync()
-    await disk.sync_folder("b")
-    await disk.sync_folder("")
+    await disk.sync_directory("b")
+    await disk.sync_directory("")
     disk.crash(SimulatedRandomness("y"))
     assert await disk.open("b/f").read(0, 9) == b"bytes"

@@ -161,7 +161,7 @@ def test_a_basis_outlives_the_news_of_its_removal(traffic: Counter[str]) -> None
         writer, reader = await mounts(stage)
         old = (await reader.look(FILE)).inode
         await by_rename(writer, INSERTED)
-        await writer.sync_folder(())
+        await writer.sync_directory(())
         await trio.sleep(60)
         with pytest.raises(TideError, match="is gone"):
             await settled(reader.vfs.getattr(old, None))

@@ -20,7 +20,7 @@ SETTLED_S = 60
 
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch: Any) -> None:
-    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)
 
 
 async def store(file: OpenFile, at: int, number: int) -> None:
@@ -69,9 +69,9 @@ def test_each_replica_is_waited_for(slow: int) -> None:
     async def scene(stage: Stage) -> None:
         file = await database(stage)
         await get_going(file)
-        with stage.kept_back("c0", hosts(stage)[slow]), trio.move_on_after(5) as patience:
+        with stage.kept_back("c0", hosts(stage)[slow]), trio.move_on_after(5) as timeout:
             await store(file, 1, 7)
-        assert patience.cancelled_caught
+        assert timeout.cancelled_caught
 
     play(scene, chunkservers=COPIES, replicas=COPIES)
 

@@ -149,7 +149,7 @@ async def unpack(user: User, top, directories=20) -> int:
             await settled(user.vfs.setattr(file.inode, owners, file.handle))
             await file.close()
             await trio.sleep(0.002)
-    await user.sync_folder(top)
+    await user.sync_directory(top)
     return (await round_trips(user) - before).total()
 
 
@@ -195,7 +195,7 @@ def test_mounts_that_compete_get_exactly_the_quota(mode, kind):
 
         async def work(user: User, directory) -> None:
             accepted.append(await fill(user, directory))
-            await user.sync_folder(directory)
+            await user.sync_directory(directory)
 
         async with trio.open_nursery() as nursery:
             for number, user in enumerate(busy, 1):
@@ -217,7 +217,7 @@ def test_bytes_are_accepted_up_to_the_quota(mode, size):
             await put(user, (WORK, b"d"), size)
         if mode != "coda":  # which keeps the bytes, and reports a conflict
             assert await fill(user, (WORK, b"d"), size) == 0
-        await user.sync_folder((WORK, b"d"))
+        await user.sync_directory((WORK, b"d"))
         assert tables(stage).quotas.used(owner).stored_bytes == 40 * size
 
     play(scene)
@@ -314,7 +314,7 @@ def test_changes_of_an_expired_session_get_the_unused_budgets_of_others():
             await put(second, (WORK, b"e"), 4 * MIB - 400 * KIB)
             await settle_in(second, (WORK, b"f"))
             assert tables(stage).quotas.budgets.reserved(owner).stored_bytes
-        await first.sync_folder((WORK, b"d"))
+        await first.sync_directory((WORK, b"d"))
         assert tables(stage).quotas.used(owner).stored_bytes == 4 * MIB
 
     play(scene)
@@ -394,7 +394,7 @@ def test_random_changes_near_the_limits_lose_nothing(seed):
                 for owner in owners:
                     assert min(quotas.limit(owner).minus(quotas.used(owner))) >= 0
                 await trio.sleep(chance.random() / 20)
-            await user.sync_folder(directory)
+            await user.sync_directory(directory)
 
         async with trio.open_nursery() as nursery:
             for number, mode in enumerate(["strict", "strict", "afs"]):
@@ -475,7 +475,7 @@ def test_a_new_file_is_written_with_the_replicas_of_its_volume():
         for first, second in (("s1", "s2"), ("s2", "s1"), ("c0", "s2")):
             stage.cluster.network.block(first, second, hold=True)
         with trio.move_on_after(0.5) as waiting:
-            await user.sync_folder((WORK, b"d"))
+            await user.sync_directory((WORK, b"d"))
         assert waiting.cancelled_caught, "one of the two replicas cannot be written"
 
     play(scene, chunkservers=2)
@@ -492,7 +492,7 @@ def test_a_busy_mount_needs_few_logs_and_few_inode_numbers(mode):
         for _ in range(1_500):
             await put(user, (b"d",))
             await trio.sleep(0.001)
-        await user.sync_folder((b"d",))
+        await user.sync_directory((b"d",))
         asked = await round_trips(user) - before
         assert asked["BeginLog"] == 1
         assert asked.total() < 40

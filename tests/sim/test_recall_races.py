@@ -1,7 +1,7 @@
 """Recalls that meet something else: no write is lost, and nothing old is shown that a mode forbids.
 
 Each scene holds back just those messages that make two things meet. The mode is ``strict``, where
-all that is promised is recalled before it changes: see ``fs/messages/promises.py``.
+all that is promised is recalled before it changes: see ``fs/messages/leases.py``.
 """
 
 import os

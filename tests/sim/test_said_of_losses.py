@@ -10,7 +10,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.tests.sim.stage import Stage, play
 
-FOLDER, PATH = (b"folder",), (b"folder", b"file")
+DIRECTORY, PATH = (b"folder",), (b"folder", b"file")
 LEASE_S = SESSION_LEASE_MS / 1000
 SOON_S = 3.0
 
@@ -41,9 +41,9 @@ def test_a_file_that_was_removed_before_the_session_ended_is_no_bug(caplog):
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
-        await user.mkdir(FOLDER, 0o755)
-        for number in range(4):  # so that the mount has the folder alone
-            await (await user.create((*FOLDER, b"%d" % number), 0o644)).close()
+        await user.mkdir(DIRECTORY, 0o755)
+        for number in range(4):  # so that the mount has the directory alone
+            await (await user.create((*DIRECTORY, b"%d" % number), 0o644)).close()
             await trio.sleep(SOON_S)
         file = await user.create(PATH, 0o644)
         await file.write(0, b"x" * 30_000)

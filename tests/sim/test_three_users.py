@@ -171,7 +171,7 @@ class SimulatedSystem:
     async def sync(self):
         """The workload calls this between a change and a read."""
         for kernel in self._kernels:
-            await kernel.user.sync_folder(())
+            await kernel.user.sync_directory(())
             kernel.inodes.clear()
             kernel.contents.clear()
 
@@ -180,7 +180,7 @@ class SimulatedSystem:
 
     async def create_snapshot(self, mount, path, name):
         user = self._kernels[mount].user
-        await user.sync_folder(raw(path))  # the servers may not have the directory yet
+        await user.sync_directory(raw(path))  # the servers may not have the directory yet
         directory = (await user.look(raw(path))).inode
         await self.call(mount, CreateSnapshot(directory, name.encode(), nonce=name.encode()))
 
@@ -250,7 +250,7 @@ class Faults:
 def run(seed, monkeypatch, *, migrates=False):
     """``migrates``: the members report version 2 at first. The migration then visits one record in
     each entry, so that operations and faults come in between."""
-    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)  # these disks are small
     if migrates:
         monkeypatch.setattr(transport, "NEWEST", BACK_REFERENCES - 1)
         monkeypatch.setattr(migration, "MIGRATED_AT_ONCE", 1)

@@ -49,10 +49,10 @@ def translated(method):
 
 
 class LocalFileSystem:
-    """A local folder with the face of a vfs. Inodes stay open, so their numbers stay theirs."""
+    """A local directory with the face of a vfs. Inodes stay open, so their numbers stay theirs."""
 
-    def __init__(self, folder: str) -> None:
-        self._held = {1: os.open(folder, os.O_PATH)}
+    def __init__(self, directory: str) -> None:
+        self._held = {1: os.open(directory, os.O_PATH)}
         self._root_inode = os.fstat(self._held[1]).st_ino
         self._listed: dict[int, int] = {}
 

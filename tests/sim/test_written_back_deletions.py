@@ -27,7 +27,7 @@ CHANGES = {
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("deletion", DELETIONS)
 def test_a_later_change_by_another_mount_has_no_effect(deletion, change, monkeypatch):
-    monkeypatch.setattr(reintegrate, "ROOM_TO_KEEP_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)  # these disks are small
 
     async def scene(stage: Stage) -> None:
         here, there = await stage.mount("c0"), await stage.mount("c1")
@@ -40,12 +40,12 @@ def test_a_later_change_by_another_mount_has_no_effect(deletion, change, monkeyp
         await here.entries(PROJECT)  # with all names known, the mount creates and claims the next
         for path in (KEYS, NEW):
             await (await here.create(path, 0o644)).close()
-        await here.sync_folder(PROJECT)
+        await here.sync_directory(PROJECT)
 
         await DELETIONS[deletion](here)
         assert here.vfs.core.reintegrator.is_any, "the deletion is written back"
         await CHANGES[change](there)
-        await here.sync_folder(())
+        await here.sync_directory(())
 
         hour = (b".trash", (await there.entries((b".trash",)))[-1].name)
         await there.look((*hour, *KEYS))

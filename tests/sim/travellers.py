@@ -26,7 +26,7 @@ from .user import OpenFile, User, as_text
 
 T = TypeVar("T")
 
-FOLDER: Path = (b"common",)
+DIRECTORY: Path = (b"common",)
 PLACES: tuple[Path, ...] = ((), (b"x",))
 NAMES = (b"a", b"b", b"c.txt")
 UNIT_BYTES = (12, 12, 3_000)
@@ -72,7 +72,7 @@ class Traveller(Sharer):
 
     def __init__(self, cluster: Cluster, number: int, updates: Updates) -> None:
         super().__init__(cluster, f"t{number}")
-        self.base = FOLDER
+        self.base = DIRECTORY
         self._is_first = number == 0
         self._host = f"c{number}"
         self._updates = updates

@@ -252,7 +252,7 @@ class User:
             self.vfs.releasedir(handle)
         return found
 
-    async def sync_folder(self, path: Path) -> None:
+    async def sync_directory(self, path: Path) -> None:
         """fsync(2) of a directory."""
         handle = (await settled(self.vfs.opendir((await self.look(path)).inode))).handle
         try:

@@ -2,7 +2,7 @@
 them, close them, look at names and attributes, and note what they see. What may be seen stands in
 ``close_to_open.py``.
 
-Each block of a file is a register of its own, each name in the folder one as well, and so is the
+Each block of a file is a register of its own, each name in the directory one as well, and so is the
 time of one more file.
 """
 
@@ -24,7 +24,7 @@ from .user import CALLER, OpenFile, User
 
 T = TypeVar("T")
 
-FOLDER: Path = (b"visited",)
+DIRECTORY: Path = (b"visited",)
 NAMES: Path = (b"names",)
 TIME_OF: Path = (b"time",)
 SOME_NAMES = ("a", "b", "c")
@@ -61,7 +61,7 @@ class Visitor(Sharer):
         self, cluster: Cluster, name: str, number: int, ledger: Ledger, *, on_chunks: bool
     ) -> None:
         super().__init__(cluster, name)
-        self.base = FOLDER
+        self.base = DIRECTORY
         self._is_first = number == 0
         self._ledger = ledger
         self._mount = 0

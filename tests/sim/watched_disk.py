@@ -145,9 +145,9 @@ class WatchedDisk:
         self.check()
         return self._disk.names(path)
 
-    def make_folder(self, path: str) -> None:
+    def make_directory(self, path: str) -> None:
         self.check()
-        self._disk.make_folder(path)
+        self._disk.make_directory(path)
 
     def rename(self, path: str, new_path: str) -> None:
         self.check()
@@ -162,12 +162,12 @@ class WatchedDisk:
         await self._disk.remove_large(path)
         self.check()
 
-    async def sync_folder(self, path: str) -> None:
+    async def sync_directory(self, path: str) -> None:
         self.check()
         if self.lie(path):
             await trio.lowlevel.checkpoint()
             return
-        await self._disk.sync_folder(path)
+        await self._disk.sync_directory(path)
         self.check()
         self.note(f"sync folder {path}")
 

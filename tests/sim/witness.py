@@ -26,7 +26,7 @@ from .user import OpenFile, User
 
 T = TypeVar("T")
 
-FOLDER: Path = (b"witnessed",)
+DIRECTORY: Path = (b"witnessed",)
 FIRST_TAG = 100_000
 """Tags that callers give are below; this much each witness may give out."""
 
@@ -51,7 +51,7 @@ class Witness(Sharer):
 
     def __init__(self, cluster: Cluster, name: str, number: int, history: History) -> None:
         super().__init__(cluster, name)
-        self.base = FOLDER
+        self.base = DIRECTORY
         self._is_first = number == 0
         self._history = history
         self._keeps_open = self._random.random() < 0.5
@@ -88,7 +88,7 @@ class Witness(Sharer):
     async def _sync(self) -> None:
         """All that this mount has done is durable, whatever is synced."""
         done, life = self._history.passed(), self._life
-        await self._ask("sync", partial(self.user.sync_folder, ()))
+        await self._ask("sync", partial(self.user.sync_directory, ()))
         if life is not None:
             life.synced = max(life.synced, done)
 

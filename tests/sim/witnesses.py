@@ -63,7 +63,7 @@ def files_of(options: Options) -> list[SharedFile]:
     itself.
     """
     return shared_files(
-        whole=mode_named(options.mode).promises,
+        whole=mode_named(options.mode).leases,
         on_chunks=POWER_LOSSES.isdisjoint(options.faults),
     )
 

@@ -1,7 +1,7 @@
 """What mypy is to check, as its arguments: the rooms that setup.cfg lists, one by one.
 
 Asked for the whole (`-p tidefs`) it would also walk into the virtual environment and the build
-folder, which lie below the root of the package.
+directory, which lie below the root of the package.
 """
 
 import configparser
@@ -20,4 +20,4 @@ def packages() -> list[str]:
 
 if __name__ == "__main__":
     rooms = [name for name in packages() if name.count(".") == 1]
-    sys.stdout.write(" ".join(["-m tidefs", *(f"-p {room}" for room in rooms)]) + "\n")
+    sys.stdout.write(" ".join(["-m tidefs", *(f"-p {space}" for space in rooms)]) + "\n")

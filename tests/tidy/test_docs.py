@@ -1,4 +1,5 @@
-"""The documentation names what exists: files, folders, classes, and sections that links lead to."""
+"""The documentation names what exists: files, directories, classes, and sections that links lead
+to."""
 
 import re
 from functools import cache
@@ -10,7 +11,7 @@ PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in (ROOT / "docs").gl
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`([^`\n]+)`")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
-FOLDERS = ["/".join(package.split(".")[1:]) for package in packages()]
+DIRECTORIES = ["/".join(package.split(".")[1:]) for package in packages()]
 """Of the product, from the root of the tree on; the root itself is the empty string."""
 
 
@@ -29,7 +30,9 @@ def prose_of(page: str) -> str:
 @cache
 def classes() -> set[str]:
     """The names of all classes of the product."""
-    sources = [path.read_text() for folder in FOLDERS for path in (ROOT / folder).glob("*.py")]
+    sources = [
+        path.read_text() for directory in DIRECTORIES for path in (ROOT / directory).glob("*.py")
+    ]
     return {name for text in sources for name in re.findall(r"^class (\w+)", text, re.MULTILINE)}
 
 
@@ -58,7 +61,7 @@ def test_python_files_that_a_page_names_exist(page):
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_folders_that_a_page_names_exist(page):
+def test_directories_that_a_page_names_exist(page):
     top = {path.name for path in ROOT.iterdir() if path.is_dir()}
     named = [name for name in CODE.findall(prose_of(page)) if re.fullmatch(r"[\w./-]+/", name)]
     ours = [name for name in named if name.split("/")[0] in top]
@@ -81,7 +84,7 @@ def test_links_within_the_documentation_lead_somewhere(page):
 
 def test_the_map_of_the_source_names_every_package():
     rows = re.findall(r"^\| `([\w/]+)/` \|", text_of("docs/design.md"), re.MULTILINE)
-    assert set(FOLDERS) - {""} - set(rows) == set()
+    assert set(DIRECTORIES) - {""} - set(rows) == set()
 
 
 def test_the_readme_leads_to_every_page():

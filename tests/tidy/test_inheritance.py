@@ -10,8 +10,8 @@ from tidefs.tests.tidy.packages import ROOT, packages
 def classes():
     """Every class of the product."""
     for package in packages():
-        folder = ROOT.joinpath(*package.split(".")[1:])
-        for path in sorted(Path(folder).glob("*.py")):
+        directory = ROOT.joinpath(*package.split(".")[1:])
+        for path in sorted(Path(directory).glob("*.py")):
             if path.stem.startswith("__"):
                 continue
             module = importlib.import_module(f"{package}.{path.stem}")

@@ -44,7 +44,7 @@ BANNED_CALLS = {
 
 @cache
 def modules(below: str = "") -> list[str]:
-    """Every Python file of ours below a folder, as a path relative to the root of the tree."""
+    """Every Python file of ours below a directory, as a path relative to the root of the tree."""
     found = []
     for path in sorted((ROOT / below).rglob("*.py")):
         parts = path.relative_to(ROOT).parts

@@ -22,8 +22,8 @@ from ..disconnected.records import LOCAL_VERSIONS
 
 log = logging.getLogger(__name__)
 
-FOLDER = "base"
-_NEW = f"{FOLDER}/new"
+DIRECTORY = "base"
+_NEW = f"{DIRECTORY}/new"
 SIZE_MAX_BYTES = MIB
 COUNT_MAX = 4096
 PART_OF_CACHE = 32
@@ -40,8 +40,8 @@ class Ancestor(NamedTuple):
 
     @property
     def path(self) -> str:
-        """In the folder of the cache."""
-        return f"{FOLDER}/" + ".".join(f"{part:x}" for part in self)
+        """In the directory of the cache."""
+        return f"{DIRECTORY}/" + ".".join(f"{part:x}" for part in self)
 
 
 class Ancestors:
@@ -58,12 +58,12 @@ class Ancestors:
         self._failed: set[tuple[int, int]] = set()
         """Those that could not be stored."""
         self._bytes = 0
-        disk.make_folder(FOLDER)
-        for name in disk.names(FOLDER):
+        disk.make_directory(DIRECTORY)
+        for name in disk.names(DIRECTORY):
             try:
                 found = Ancestor(*(int(part, 16) for part in name.split(".")))
             except (ValueError, TypeError):
-                self._remove(f"{FOLDER}/{name}")
+                self._remove(f"{DIRECTORY}/{name}")
             else:
                 self._add(found)
 
@@ -150,7 +150,7 @@ class Ancestors:
             return ""
         try:
             await self._read(one.path, one)
-            await self._disk.sync_folder(FOLDER)
+            await self._disk.sync_directory(DIRECTORY)
         except TideError as error:
             log.info("%s cannot be used: %s", one.path, error)
             self.release(one.path)

@@ -152,7 +152,7 @@ class ChangeLog:
         self._kv.put(records.SETTINGS, pack(self._settings))
         return number
 
-    def check_room(self, request: Change[Any] | None = None) -> None:
+    def check_space(self, request: Change[Any] | None = None) -> None:
         """NO_SPACE if the log is full, before anything is changed. None: for the bytes of a file,
         which an application could write already."""
         fill = self.fill

@@ -72,8 +72,8 @@ class Redo(msgspec.Struct, array_like=True, frozen=True):
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """One conflict. ``path``: the file or directory, as this machine knew it. ``ours``: where this
-    machine's version is; without a slash at its beginning it is in the folder of the cache, because
-    the servers did not take it; empty: there is none. ``detail``: a sentence for people.
+    machine's version is; without a slash at its beginning it is in the directory of the cache,
+    because the servers did not take it; empty: there is none. ``detail``: a sentence for people.
 
     Paths in the mount are for display, and become outdated. Places and versions identify the files,
     with the servers' inode numbers. Records of release 0.2, and those of damage, have only paths.
@@ -86,8 +86,8 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     time_ns: int
     """When the change was made here."""
     base: str = ""
-    """Where the common ancestor of both versions is, in the folder of the cache; empty: it was not
-    kept."""
+    """Where the common ancestor of both versions is, in the directory of the cache; empty: it was
+    not kept."""
     unused: str = ""
     """Some existing journals have a string in this position."""
     place: Place | None = None
@@ -146,8 +146,8 @@ class Conflicts:
         return None if packed is None else decoded(Conflict, packed)
 
     def add(self, conflict: Conflict, also: Iterable[str] = ()) -> int:
-        """Put a conflict on the list; its number. ``also``: files in the folder of the cache that
-        it tells of, beside ``ours``."""
+        """Put a conflict on the list; its number. ``also``: files in the directory of the cache
+        that it tells of, beside ``ours``."""
         for path in {conflict.kept, *also} - {""}:
             self._kv.put(records.TOLD + path.encode(), b"")
         number = self._superseded(conflict)

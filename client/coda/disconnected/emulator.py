@@ -19,6 +19,15 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message, Request
+from ....fs.messages.leases import (
+    Claim,
+    Claimed,
+    ClaimFree,
+    Confirm,
+    Contents,
+    GetContents,
+    Nodes,
+)
 from ....fs.messages.meta import (
     Change,
     Commit,
@@ -52,15 +61,6 @@ from ....fs.messages.meta import (
     SetXattr,
     Space,
     Unlink,
-)
-from ....fs.messages.promises import (
-    Claim,
-    Claimed,
-    ClaimFree,
-    Confirm,
-    Contents,
-    GetContents,
-    Nodes,
 )
 from ....fs.messages.trash import Restore
 from ....fs.ports.clock import Clock
@@ -129,13 +129,13 @@ class Emulator:
         ``is_unclear``: the metaservers were asked, and may have carried it out."""
         other = self._others.get(type(request))
         if other is not None:
-            return _promised(other(request))
+            return _leased(other(request))
         if isinstance(request, REQUESTS):
             return self._lock(request)
         if isinstance(request, Change):
-            return _promised(self._change(request, is_unclear=is_unclear))
+            return _leased(self._change(request, is_unclear=is_unclear))
         if isinstance(request, READ):
-            return _promised(self._read(request))
+            return _leased(self._read(request))
         raise _not_cached(type(request).__name__)
 
     def _require(self, inode: int) -> Attributes:
@@ -193,7 +193,7 @@ class Emulator:
     def _change(self, request: Change[Any], *, is_unclear: bool) -> Message:
         if isinstance(request, Restore):
             raise TideError(Code.CROSS_DEVICE, "the offline log has no restorations: mv(1) copies")
-        self.log.check_room(request)
+        self.log.check_space(request)
         self._storage.reserve(accepted=isinstance(request, Unlink | RemoveDirectory))
         is_cut = isinstance(request, SetAttributes) and request.size is not None
         if is_cut or isinstance(request, Publish | Commit | Punch):
@@ -376,7 +376,7 @@ class Emulator:
         servers. ``base``: the version from which they were made, if that is not the known
         one. Then others have changed the file before, which must be found out. ``may_be_sent``: an
         earlier mount was killed, which may have published them."""
-        self.log.check_room()
+        self.log.check_space()
         self._storage.reserve(accepted=True)
         now_ns = self._clock.wall_ns()
         reply = self._store(
@@ -416,7 +416,7 @@ class Emulator:
         if inode.links:
             request = Publish(number, 0, size, inode.mtime_ns, 0)
             self.log.add(request, now_ns, is_unclear=is_unclear, is_sent=is_sent)
-        return Node(inode.attributes(), promised=True)
+        return Node(inode.attributes(), leased=True)
 
     # --- what was changed here while there were servers
 
@@ -525,9 +525,9 @@ def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]
     return []
 
 
-def _promised(reply: Message) -> Message:
+def _leased(reply: Message) -> Message:
     """Nobody else can change what only this machine sees."""
-    return replace(reply, promised=True) if hasattr(reply, "promised") else reply
+    return replace(reply, leased=True) if hasattr(reply, "leased") else reply
 
 
 def _not_cached(what: str) -> TideError:

@@ -136,7 +136,7 @@ class FrameFile:
         """Return when all frames are on stable storage."""
         await self._file.sync()
 
-    def free_room(self) -> None:
+    def free_space(self) -> None:
         """Give back what was allocated ahead."""
         self._file.truncate(self.end)
         self._allocated = self.end

@@ -37,7 +37,7 @@ from .salvage import ASIDE, kept_path, written_behind
 log = logging.getLogger(__name__)
 
 FORMAT = re.compile(rb"TideFS journal (\d+)\n")
-ROOM_BYTES = 512 * KIB
+SPACE_BYTES = 512 * KIB
 """More than any single change needs."""
 SPARE_BYTES = 2 * MIB
 """So much room is left when changes are refused: for the end of what was accepted before, such as
@@ -101,7 +101,7 @@ class Journal:
         self.recent: dict[bytes, bytes | None] = {}
         """What was loaded, and may not be on stable storage."""
         self.contents: Contents = NoContents()
-        self.make_room: Callable[[], bool] = _never
+        self.make_space: Callable[[], bool] = _never
         """Called when the disk is full: whether something was deleted that is not needed."""
         self._disk = disk
         self._path = path
@@ -163,15 +163,15 @@ class Journal:
         what was allowed before, or makes room."""
         self.commit()
         assert self._file is not None, "it has begun"
-        count = ROOM_BYTES if accepted else ROOM_BYTES + SPARE_BYTES
-        self._with_room(partial(self._file.reserve, count))
+        count = SPACE_BYTES if accepted else SPACE_BYTES + SPARE_BYTES
+        self._with_space(partial(self._file.reserve, count))
 
-    def _with_room(self, write: Callable[[], None]) -> None:
+    def _with_space(self, write: Callable[[], None]) -> None:
         while True:
             try:
                 write()
             except TideError as error:
-                if error.code is not Code.NO_SPACE or not self.make_room():
+                if error.code is not Code.NO_SPACE or not self.make_space():
                     raise
             else:
                 return
@@ -181,7 +181,7 @@ class Journal:
         then the next commit has them, too."""
         if not self._changed or self._file is None:
             return
-        self._with_room(partial(self._file.append, self._changed))
+        self._with_space(partial(self._file.append, self._changed))
         if self._next is not None:
             try:
                 self._next.append(self._changed)
@@ -221,7 +221,7 @@ class Journal:
 
     async def _sync_name(self) -> None:
         if not self._is_named:
-            await self._disk.sync_folder("")
+            await self._disk.sync_directory("")
             self._is_named = True
 
     async def run(self) -> None:
@@ -246,7 +246,7 @@ class Journal:
         """Sync everything, and close the file."""
         await self.sync()
         assert self._file is not None, "it has begun"
-        self._file.free_room()
+        self._file.free_space()
         self._file.close()
 
     # --- writing it anew
@@ -288,7 +288,7 @@ class Journal:
             file.append(piece)
             after = next(reversed(piece))
             await trio.lowlevel.checkpoint()
-        file.reserve(ROOM_BYTES + SPARE_BYTES)
+        file.reserve(SPACE_BYTES + SPARE_BYTES)
         await file.sync()  # the most of it, while other syncs go on
 
     def _require(self, file: FrameFile) -> None:
@@ -348,9 +348,9 @@ class Journal:
         kept, changes = "", len(written_behind(content, end, records.LOGGED))
         if changes or written_behind(content, end, records.CONFLICT):
             kept = kept_path(end, checksum(content))
-            self._disk.make_folder(ASIDE)
+            self._disk.make_directory(ASIDE)
             await replace_file(self._disk, kept, [content])
-            await self._disk.sync_folder("")
+            await self._disk.sync_directory("")
         self.damage = Damage(lost_bytes, changes, kept)
         log.warning(
             "the last %d bytes of the journal in the cache folder were torn or damaged, and are not"

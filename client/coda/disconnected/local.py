@@ -29,7 +29,7 @@ JOURNAL = "journal"
 
 
 class Local(NamedTuple):
-    """What there is in the folder of a mount, beside its containers."""
+    """What there is in the directory of a mount, beside its containers."""
 
     journal: Journal
     tree: Tree
@@ -98,7 +98,7 @@ def stored_files(writes: Writes, before: Writes) -> list[tuple[int, int]]:
 
 
 async def set_log_aside(disk: Disk) -> tuple[str, int]:
-    """The folder is for another cluster from now on. If there are changes that no server has, or
+    """The directory is for another cluster from now on. If there are changes that no server has, or
     conflicts, the log is kept for people: where, and how many lines describe it."""
     if not disk.exists(JOURNAL):
         return "", 0
@@ -114,12 +114,12 @@ async def set_log_aside(disk: Disk) -> tuple[str, int]:
     if not lines:
         disk.remove(JOURNAL)
         return "", 0
-    disk.make_folder(ASIDE)
+    disk.make_directory(ASIDE)
     paths = (f"{ASIDE}/journal-of-another-cluster.{number}" for number in count(1))
     path = next(path for path in paths if not disk.exists(path))
     await replace_file(disk, f"{path}.txt", [_lines(lines)])
     disk.rename(JOURNAL, path)
-    await disk.sync_folder("")
+    await disk.sync_directory("")
     return path, len(lines)
 
 

@@ -14,6 +14,7 @@ from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
+from ....fs.messages.leases import Claimed, Contents, Nodes
 from ....fs.messages.locks import LockAnswer
 from ....fs.messages.meta import (
     Content,
@@ -31,7 +32,6 @@ from ....fs.messages.meta import (
     SetXattr,
     Target,
 )
-from ....fs.messages.promises import Claimed, Contents, Nodes
 from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
 from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot

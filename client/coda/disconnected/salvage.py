@@ -1,6 +1,6 @@
 """Reads a journal without opening it for use, also behind damage.
 
-When a journal cannot be used to its end, the whole file is kept in the folder for people
+When a journal cannot be used to its end, the whole file is kept in the directory for people
 (`journal.py`). Its name says up to where it was used.
 """
 
@@ -25,7 +25,7 @@ from .records import LoggedChange
 from .tree import Tree, decoded
 
 ASIDE = "aside"
-"""What people should look at is in this folder."""
+"""What people should look at is in this directory."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
 

@@ -746,7 +746,7 @@ class DisconnectableServers:
             try:
                 for _ in range(LEARN_ATTEMPTS):
                     reply = await self._remote.call(self.numbers.to_servers(request))
-                    if reply.promised or not self.emulates:
+                    if reply.leased or not self.emulates:
                         break
                     await trio.sleep(LEARN_MS / 1000)  # the change is still under way
             except TideError as error:

@@ -13,8 +13,8 @@ import trio
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
+from ....fs.messages.leases import GetContents
 from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
-from ....fs.messages.promises import GetContents
 from ....fs.messages.volumes import ListVolumes
 from ...cache.attributes import AttributesCache
 from ...servers.future import settled, then
@@ -49,7 +49,7 @@ class Refresher:
         await self._vfs.core.reintegrator.flush()
         self._servers.catch_up()
 
-    def is_promised(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
+    def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether the names of a directory and the attributes of these inodes are known as the
         servers have them now."""
         return self._tree.is_listed(directory) and self._attributes.trusts_all(

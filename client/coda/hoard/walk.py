@@ -144,7 +144,7 @@ class Walk:
         if self._refresher is None or (known is not None and known.kind is not Kind.DIRECTORY):
             return
         inodes = [self._tree.find(directory, name) or 0 for name in names]
-        if known is not None and self._refresher.is_promised(known, inodes):
+        if known is not None and self._refresher.is_leased(known, inodes):
             return
         try:
             await self._refresher.names(directory)

@@ -2,10 +2,10 @@
 
 The metaservers check the version of a file when its bytes are replaced, but not when a name of it
 is removed or replaced. So this session claims all inodes of such a change
-(`fs/messages/promises.py`), looks at them, and sends the change while it has the claims.
+(`fs/messages/leases.py`), looks at them, and sends the change while it has the claims.
 
 There is no deadlock. Whoever claims is asked for what it has already, and gives it up. Whoever
-looks gives it up after PATIENCE_MS, and starts again. And a change that is under way waits for
+looks gives it up after TIMEOUT_MS, and starts again. And a change that is under way waits for
 nobody, because all that it touches is claimed.
 """
 
@@ -22,9 +22,9 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import CONFIRMED_MAX
 from ....fs.messages.base import Message
+from ....fs.messages.leases import Claim, ClaimFree, Nodes
 from ....fs.messages.locks import LocksGranted
 from ....fs.messages.meta import Change, Node
-from ....fs.messages.promises import Claim, ClaimFree, Nodes
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.retry import ask_until
@@ -32,7 +32,7 @@ from .questions import each
 
 R = TypeVar("R", bound=Message)
 
-PATIENCE_MS = 500
+TIMEOUT_MS = 500
 """Others wait so long at most while this session looks at what it has claimed."""
 
 
@@ -68,7 +68,7 @@ class Claims:
         """Claim those of them that nobody else uses."""
 
         def learn(reply: Nodes) -> None:
-            if reply.promised:
+            if reply.leased:
                 self._held.update(one.inode for one in reply.attributes)
 
         await then(self._meta.start(ClaimFree(inodes)), learn)
@@ -78,7 +78,7 @@ class Claims:
 
     async def _ask(self, inode: int) -> None:
         def learn(reply: Node) -> None:
-            if reply.promised:
+            if reply.leased:
                 self._held.add(inode)
 
         await then(self._meta.start(Claim(inode)), learn)
@@ -107,7 +107,7 @@ class Claims:
     async def _give_up(
         self, inodes: list[int], free: trio.Event, rest: Awaitable[None] | None
     ) -> None:
-        with trio.move_on_after(PATIENCE_MS / 1000):
+        with trio.move_on_after(TIMEOUT_MS / 1000):
             await free.wait()
         if self._is_sending:
             await free.wait()

@@ -22,8 +22,8 @@ def conflict_name(
         note = "-".join([".conflict", clean, date, *again]).encode()
     else:
         note = f" (conflict, {' '.join([clean, date, *again])})".encode()
-    room = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
-    return _shortened(stem, room) + note + dot + suffix
+    space = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
+    return _shortened(stem, space) + note + dot + suffix
 
 
 def _shortened(stem: bytes, length: int) -> bytes:

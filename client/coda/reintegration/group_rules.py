@@ -31,7 +31,7 @@ from .batch import Item, Unit
 from .git_refs import GitReferences
 from .group_sender import Found, GroupSender, Plan
 from .groups import Group, group_at, is_simple, places_concerned, save_of
-from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, ROOM_PATIENCE_S
+from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, SPACE_TIMEOUT_S
 from .places import Places
 from .questions import Questions
 from .remote import UNREACHABLE
@@ -62,7 +62,7 @@ class GroupRules:
         self._places = places
         self._sender = sender
         self._withdrawals = withdrawals
-        self._waits_for_space = ROOM_PATIENCE_S
+        self._waits_for_space = SPACE_TIMEOUT_S
         self._alone: set[int] = set()
         """Changes of groups that go by the rules for single changes."""
 

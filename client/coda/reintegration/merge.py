@@ -61,7 +61,7 @@ ATTEMPTS_MAX = 12
 PAUSE_MS = 5
 """Before the second attempt; each further pause is twice as long."""
 
-ROOM_PATIENCE_S = 30
+SPACE_TIMEOUT_S = 30
 """So long changes wait for room on the servers. There may be more soon: deleted files give theirs
 back late, and a chunkserver may be about to return."""
 
@@ -103,7 +103,7 @@ class Merger:
         self.places = self._places
         self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
         self._refusals = Refusals(self._remote, claims, uploads, self._places, local, numbers)
-        self._waits_for_room = ROOM_PATIENCE_S
+        self._waits_for_space = SPACE_TIMEOUT_S
         self._left: set[int] = set()
         """Files that stay with others, though they were moved here."""
         self._rules: dict[type[Change[Any]], Callable[[Any, LoggedChange], Awaitable[None]]] = {
@@ -134,8 +134,8 @@ class Merger:
             except TideError as error:
                 if error.code in UNREACHABLE:
                     raise
-                if error.code is Code.NO_SPACE and self._waits_for_room:
-                    self._waits_for_room -= 1
+                if error.code is Code.NO_SPACE and self._waits_for_space:
+                    self._waits_for_space -= 1
                     await trio.sleep(1)
                     continue
                 attempt += 1

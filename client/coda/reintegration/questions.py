@@ -8,8 +8,8 @@ import trio
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.limits import CONFIRMED_MAX, READDIR_ENTRIES_MAX
+from ....fs.messages.leases import Confirm
 from ....fs.messages.meta import GetAttributes, GetSpace, Lookup, ReadDirectory
-from ....fs.messages.promises import Confirm
 from ...servers.interface import MetaServers
 
 MISSED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})

@@ -63,7 +63,7 @@ log = logging.getLogger(__name__)
 OpenCourier = Callable[[], AbstractAsyncContextManager[Core]]
 """Opens a client that speaks with the servers only."""
 
-PLAN_PATIENCE_MS = 10_000
+PLAN_TIMEOUT_MS = 10_000
 
 
 class Reintegration:
@@ -102,7 +102,7 @@ class Reintegration:
     async def plan(self, after: int, count: int) -> list[Planned]:
         """What would happen to the changes behind the first ``after`` ones if they were sent now.
         DISCONNECTED: no server answers, who would know of conflicts."""
-        with trio.move_on_after(PLAN_PATIENCE_MS / 1000):
+        with trio.move_on_after(PLAN_TIMEOUT_MS / 1000):
             async with self._open_courier() as core:
                 planner = Planner(self._local, self._servers.numbers, Questions(core.meta))
                 return await planner.plan(self._local.log.behind(after, count))

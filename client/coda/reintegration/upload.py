@@ -125,8 +125,8 @@ class Uploads:
             self._core.open_files.released(file)
 
     async def keep(self, inode: int) -> str:
-        """Keep the bytes of a file in the cache folder, for people; the path there. From now on the
-        file has the servers' content here."""
+        """Keep the bytes of a file in the cache directory, for people; the path there. From now on
+        the file has the servers' content here."""
         container = self._containers.newest(inode)
         if container is None:
             return ""

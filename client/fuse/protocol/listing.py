@@ -22,16 +22,16 @@ _put_plain = s.DIRENT.pack_into
 
 
 class Listing:
-    """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``room_bytes``. ``mode``: the
+    """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``space_bytes``. ``mode``: the
     number of the caching mode.
 
     ``inodes``: those of which the kernel counts a lookup. ``names``: those that it may cache.
     """
 
     def __init__(
-        self, room_bytes: int, *, plus: bool, mode: int = 0, numbering: Numbering = st_ino_of
+        self, space_bytes: int, *, plus: bool, mode: int = 0, numbering: Numbering = st_ino_of
     ) -> None:
-        self._buffer = bytearray(room_bytes)
+        self._buffer = bytearray(space_bytes)
         self._plus = plus
         self._mode = mode
         self._numbering = numbering
@@ -70,13 +70,13 @@ class Listing:
         self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int
     ) -> None:
         buffer, used, inodes, names = self._buffer, self._used, self.inodes, self.names
-        room, mode, numbering = len(buffer), self._mode, self._numbering
+        space, mode, numbering = len(buffer), self._mode, self._numbering
         for entry, known in entries:
             name = entry.name
             length = len(name)
             at = used + PLUS_BYTES
             end = at + (length + 7 & ~7)
-            if end > room:
+            if end > space:
                 break
             attributes = known.attributes
             inode = attributes.inode

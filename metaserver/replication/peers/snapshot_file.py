@@ -3,7 +3,7 @@
 ``incoming/`` holds the offer (written once, synced, before the first byte), the bytes so far, and a
 list with length and checksum of each piece. After a crash the pieces are read until one does not
 match: so only what was sent is used, in whatever order the writes have reached the disk. When all
-is there the folder becomes a checkpoint.
+is there the directory becomes a checkpoint.
 """
 
 import struct
@@ -18,10 +18,10 @@ from ....fs.limits import FRAME_PAYLOAD_MAX_BYTES, MIB
 from ....fs.messages.raft import OfferSnapshot, SnapshotPiece
 from ....fs.ports.disk import Disk, File
 
-FOLDER = "incoming"
-_OFFER = f"{FOLDER}/offer"
-_STATE = f"{FOLDER}/state"  # as in a checkpoint: this folder becomes one
-_PIECES = f"{FOLDER}/pieces"
+DIRECTORY = "incoming"
+_OFFER = f"{DIRECTORY}/offer"
+_STATE = f"{DIRECTORY}/state"  # as in a checkpoint: this directory becomes one
+_PIECES = f"{DIRECTORY}/pieces"
 _CHECKSUM_BYTES = 8
 _PIECE = struct.Struct("<QQ")  # length and xxh3-64
 _READ_BYTES = 4 * MIB
@@ -40,9 +40,9 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
 
     @classmethod
     async def begin(cls, disk: Disk, offer: OfferSnapshot) -> "IncomingSnapshot":
-        """Begin to receive. There must be no folder of another snapshot."""
-        assert not disk.exists(FOLDER)
-        disk.make_folder(FOLDER)
+        """Begin to receive. There must be no directory of another snapshot."""
+        assert not disk.exists(DIRECTORY)
+        disk.make_directory(DIRECTORY)
         state, pieces = disk.open(_STATE, create=True), disk.open(_PIECES, create=True)
         packed = pack(offer)
         file = disk.open(_OFFER, create=True)
@@ -51,8 +51,8 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
             await file.sync()
         finally:
             file.close()
-        await disk.sync_folder(FOLDER)
-        await disk.sync_folder("")
+        await disk.sync_directory(DIRECTORY)
+        await disk.sync_directory("")
         return cls(offer, 0, 0, 0, state, pieces)
 
     def take(self, piece: SnapshotPiece, payload: Buffer) -> None:
@@ -138,12 +138,12 @@ async def _read_offer(disk: Disk) -> OfferSnapshot | None:
 
 async def discard(disk: Disk) -> None:
     """Remove whatever is here."""
-    if disk.exists(FOLDER):
-        await disk.remove_large(FOLDER)
-        await disk.sync_folder("")
+    if disk.exists(DIRECTORY):
+        await disk.remove_large(DIRECTORY)
+        await disk.sync_directory("")
 
 
-def forget_pieces(disk: Disk, folder: str) -> None:
-    """Remove what a checkpoint in ``folder`` does not need."""
+def forget_pieces(disk: Disk, directory: str) -> None:
+    """Remove what a checkpoint in ``directory`` does not need."""
     for path in (_OFFER, _PIECES):
-        disk.remove(folder + path.removeprefix(FOLDER))
+        disk.remove(directory + path.removeprefix(DIRECTORY))

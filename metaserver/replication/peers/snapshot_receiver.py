@@ -16,7 +16,7 @@ from ....fs.messages.raft import OfferSnapshot, SnapshotPiece, SnapshotWanted
 from ....fs.ports.disk import Disk
 from ....fs.rpc.peer import Incoming, Peer
 from ...storage.checkpoint import Checkpoint, Checkpoints
-from .snapshot_file import FOLDER, IncomingSnapshot, discard, forget_pieces, unfinished
+from .snapshot_file import DIRECTORY, IncomingSnapshot, discard, forget_pieces, unfinished
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ class SnapshotReceiver:
             return
         if self._snapshot is None or self._snapshot.offer != offer:
             await self._discard(self._snapshot)
-            self._check_room(offer)
+            self._check_space(offer)
             self._snapshot = await IncomingSnapshot.begin(self._disk, offer)
         self._sender = incoming.peer
         log.info(
@@ -130,7 +130,7 @@ class SnapshotReceiver:
         else:
             incoming.reply(SnapshotWanted(offset=self._snapshot.offset))
 
-    def _check_room(self, offer: OfferSnapshot) -> None:
+    def _check_space(self, offer: OfferSnapshot) -> None:
         """There must be room for the snapshot, and for the working copy that is made of it."""
         free_bytes, needed_bytes = self._disk.space().free_bytes, 2 * offer.length
         if needed_bytes > free_bytes:
@@ -207,13 +207,13 @@ class SnapshotReceiver:
         snapshot.close()
         self._snapshot = self._sender = None
         checkpoint = await self._checkpoints.adopt(
-            FOLDER,
+            DIRECTORY,
             index=offer.index,
             term=offer.term,
             length=offer.length,
             checksum=offer.checksum,
         )
-        forget_pieces(self._disk, checkpoint.folder)
+        forget_pieces(self._disk, checkpoint.directory)
         await self._install(checkpoint)
         incoming.reply(SnapshotWanted(offset=offer.length))
 

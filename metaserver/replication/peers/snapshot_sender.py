@@ -148,17 +148,17 @@ class SnapshotSender:
         )
 
     async def _is_good(self, checkpoint: Checkpoint) -> bool:
-        folder = checkpoint.folder
-        if folder not in self._verified:
+        directory = checkpoint.directory
+        if directory not in self._verified:
             try:
                 await self._checkpoints.verify(checkpoint)
-                self._verified[folder] = True
+                self._verified[directory] = True
             except TideError as error:
                 if error.code is not Code.CORRUPT:
                     raise
-                self._verified[folder] = False
-                log.error("the checkpoint in %s is not sent: %s", folder, error)
-        return self._verified[folder]
+                self._verified[directory] = False
+                log.error("the checkpoint in %s is not sent: %s", directory, error)
+        return self._verified[directory]
 
     # --- how ---------------------------------------------------------------------------------
 

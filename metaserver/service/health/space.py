@@ -6,7 +6,7 @@ from ....fs.limits import MIB
 from ....fs.messages.health import ERROR, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.process.quantities import format_size
-from ...chunks.placement import ROOM_PARTS
+from ...chunks.placement import SPACE_PARTS
 from ..leader import Leader
 from ..server_list import server_title
 
@@ -22,7 +22,7 @@ def check(leader: Leader) -> Iterator[Alert]:
 
 def _chunk_space(leader: Leader) -> Iterator[Alert]:
     for server in leader.chunks.servers.up():
-        if server.free_bytes < server.total_bytes // ROOM_PARTS:
+        if server.free_bytes < server.total_bytes // SPACE_PARTS:
             name = server_title(CHUNKSERVER, server.server, server.place.host)
             cause = f"the disk of {name} is nearly full: {server.free_bytes // MIB} MiB are free"
             yield Alert("CHUNKSERVER_FULL", WARNING, cause, _ADD_SPACE)
@@ -43,7 +43,7 @@ def _metadata_space(leader: Leader) -> Iterator[Alert]:
     guard = leader.driver.space
     if guard is None:
         return
-    space = guard.room()
+    space = guard.space()
     if space.spare_bytes < 0:
         yield from_sentence("METADATA_DISK_FULL", ERROR, guard.sentence(-space.spare_bytes))
     elif space.spare_bytes < space.reserve_bytes:

@@ -16,8 +16,8 @@ from .checks import (
     check_name,
     check_no_mount_point,
     check_no_snapshots,
-    check_room_for_link,
     check_same_volume,
+    check_space_for_link,
 )
 from .new_inode import check_quotas
 from .registry import Perform, operation
@@ -88,7 +88,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
     if displaced is not None:
         _check_replaceable(moved, displaced, new)
         check_no_snapshots(tables, displaced, str(new))
-    _check_room_for_parent(old, new, moved, displaced)
+    _check_space_for_parent(old, new, moved, displaced)
     if whiteout:
         check_quotas(tables, old.directory, moved.uid, moved.gid)
 
@@ -124,8 +124,8 @@ def _exchange(tables: Tables, old: _Place, new: _Place) -> Perform:
     new_dentry, other = new.required()
     _refuse_own_descendant(tables, moved, new.directory)
     _refuse_own_descendant(tables, other, old.directory)
-    _check_room_for_parent(old, new, moved, other)
-    _check_room_for_parent(new, old, other, moved)
+    _check_space_for_parent(old, new, moved, other)
+    _check_space_for_parent(new, old, other, moved)
 
     def perform(context: Context) -> Message:
         tables.names.replace(old.directory, old.name, old_dentry, other, context.time_ns)
@@ -176,13 +176,13 @@ def _check_replaceable(moved: Inode, displaced: Inode, new: _Place) -> None:
         raise TideError(Code.NOT_EMPTY, f"{new} has {displaced.size} entries")
 
 
-def _check_room_for_parent(old: _Place, new: _Place, moved: Inode, leaving: Inode | None) -> None:
+def _check_space_for_parent(old: _Place, new: _Place, moved: Inode, leaving: Inode | None) -> None:
     """A directory that moves to another parent adds a link there, unless it replaces a
     directory."""
     if moved.kind is not Kind.DIRECTORY or old.directory is new.directory:
         return
     if leaving is None or leaving.kind is not Kind.DIRECTORY:
-        check_room_for_link(new.directory)
+        check_space_for_link(new.directory)
 
 
 def _refuse_own_descendant(tables: Tables, moved: Inode, new_directory: Inode) -> None:

@@ -17,7 +17,7 @@ from ..tables.catalog import Tables, check_migrated
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.trash_records import TrashDirectory, TrashEntry
-from .checks import already_exists, check_name, check_room_for_link
+from .checks import already_exists, check_name, check_space_for_link
 from .registry import Perform, operation
 
 
@@ -141,11 +141,11 @@ def _check_fits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
     quotas already."""
     if entry.is_directory:
         saved = trash_view.directory_at(tables, trash_view.number_of(entry))
-        check_room_for_link(directory)
+        check_space_for_link(directory)
         tables.quotas.check(saved.volume, saved.uid, saved.gid, inodes=1)
         return
     inode = tables.inodes.require(entry.target)
-    check_room_for_link(inode)
+    check_space_for_link(inode)
     if tables.inodes.is_trashed(inode.number):
         volume, uid, gid = inode.volume, inode.uid, inode.gid
         tables.quotas.check(volume, uid, gid, inodes=1, stored_bytes=inode.stored_bytes)

@@ -36,7 +36,7 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
                     request.host,
                     request.pid,
                     context.time_ns,
-                    request.promises,
+                    request.leases,
                 )
             )
             context.effects.append(SessionStarted(session))

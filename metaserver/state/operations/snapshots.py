@@ -36,7 +36,7 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
         raise TideError(
             Code.EXISTS, f"directory {directory.number} has a snapshot {printable(request.name)}"
         )
-    _check_room(tables)
+    _check_space(tables)
 
     def perform(context: Context) -> Message:
         _names_changed(tables, directory)
@@ -137,7 +137,7 @@ def _names_changed(tables: Tables, directory: Inode) -> None:
     tables.inodes.put(directory)
 
 
-def _check_room(tables: Tables) -> None:
+def _check_space(tables: Tables) -> None:
     """NO_SPACE when there can be no other snapshot."""
     snapshots = tables.history.list
     count = len(snapshots.living)

@@ -19,7 +19,7 @@ from .checks import (
     check_mode,
     check_name,
     check_owner,
-    check_room_for_link,
+    check_space_for_link,
 )
 from .registry import Perform, operation
 
@@ -135,7 +135,7 @@ def _place_for(tables: Tables, parent: int, entry: bytes) -> Inode | None:
     directory = tables.inodes.living_directory(parent)
     if tables.names.find(directory, entry) is not None:
         raise already_exists(directory, entry)
-    check_room_for_link(directory)
+    check_space_for_link(directory)
     return directory
 
 

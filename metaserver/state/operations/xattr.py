@@ -43,7 +43,7 @@ def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
         raise TideError(Code.EXISTS, f"attribute {printable(name)} of inode {inode.number}")
     if not there and request.flags & XattrFlags.REPLACE:
         raise _missing(inode.number, name)
-    _check_room(tables, inode.number, name, value)
+    _check_space(tables, inode.number, name, value)
 
     def perform(context: Context) -> Message:
         if access == ():
@@ -109,7 +109,7 @@ def _missing(inode: int, name: bytes) -> TideError:
     return TideError(Code.NO_ATTRIBUTE, f"attribute {printable(name)} of inode {inode}")
 
 
-def _check_room(tables: Tables, inode: int, name: bytes, value: bytes) -> None:
+def _check_space(tables: Tables, inode: int, name: bytes, value: bytes) -> None:
     """NO_SPACE when an inode's values, or its names as listxattr(2) counts them, become too
     large."""
     values, names = len(value), len(name) + 1

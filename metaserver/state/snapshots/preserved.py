@@ -132,7 +132,7 @@ class Versions:
         """The index also has keys that only older snapshots need. If these are too many, scanning
         the ``later`` snapshots takes less time than skipping them."""
         rows = self._kv.scan(keys.VERSION_INDEX + prefix, keys.VERSION_INDEX + after)
-        seen, skipped, patience = b"", 0, later * _MERGED_MAX
+        seen, skipped, timeout = b"", 0, later * _MERGED_MAX
         while (found := next(rows, None)) is not None:
             row, flag = found
             key = row[1:-_SUFFIX_BYTES]
@@ -142,8 +142,8 @@ class Versions:
                 after = key
                 yield (flag == _THERE and self.at(key, at)) or Version(key, at, None)
                 continue
-            patience -= key > after
-            if patience < 0:
+            timeout -= key > after
+            if timeout < 0:
                 yield from self._merged(self._epochs[-later:], prefix, after)
                 return
             seen, skipped = key, skipped + 1 if key == seen else 1

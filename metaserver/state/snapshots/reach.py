@@ -94,7 +94,7 @@ class Reach:
         if not epoch or is_shown(self._spans_at(number, epoch), place):
             return epoch
         if number not in self._earlier_spans:
-            self._make_room()
+            self._make_space()
             key = keys.numbered(keys.SPANS, number)
             self._earlier_spans[number] = list(self._versions.of_key(key))
         earlier = (one for one in self._earlier_spans[number] if one.epoch < epoch)
@@ -103,14 +103,14 @@ class Reach:
 
     def _spans_at(self, number: int, epoch: int) -> bytes | None:
         if (number, epoch) not in self._spans:
-            self._make_room()
+            self._make_space()
             key = keys.numbered(keys.SPANS, number)
             self._spans[number, epoch] = self._versions.value_at(key, epoch)
         return self._spans[number, epoch]
 
     def _newest_reaching(self, number: int, epoch: int) -> int:
         if epoch and (number, epoch) not in self._holders:
-            self._make_room()
+            self._make_space()
             self._holders[number, epoch] = self._search(number, epoch)
         return self._holders.get((number, epoch), 0)
 
@@ -168,10 +168,10 @@ class Reach:
                     _Stay(int.from_bytes(key[9:17], "big"), changed.get(key, 0) + 1, epoch)
                 )
             changed[key] = epoch
-        self._make_room()
+        self._make_space()
         self._stays[number] = stays, len(rows)
         return self._stays[number]
 
-    def _make_room(self) -> None:
+    def _make_space(self) -> None:
         if len(self._stays) + len(self._holders) + len(self._spans) > _REMEMBERED_MAX:
             self.forget()

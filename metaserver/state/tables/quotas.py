@@ -169,7 +169,7 @@ class Quotas:
 
     def _check_limit(self, owner: Owner, needed: Used) -> None:
         if owner.kind == OwnerKind.VOLUME:
-            self._volumes.check_room(
+            self._volumes.check_space(
                 owner.volume, inodes=needed.inodes, stored_bytes=needed.stored_bytes
             )
             return

@@ -108,7 +108,7 @@ class Volumes:
         else:
             self.put(volume)
 
-    def check_room(self, number: int, *, inodes: int = 0, stored_bytes: int = 0) -> None:
+    def check_space(self, number: int, *, inodes: int = 0, stored_bytes: int = 0) -> None:
         """OVER_QUOTA when a volume may not use so much more, NO_ENTRY for new inodes in a removed
         one. A change that needs no more is never refused, even if the quota is below the usage."""
         if (inodes <= 0 and stored_bytes <= 0) or not self._is_known(number):

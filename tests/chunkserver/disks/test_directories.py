@@ -42,10 +42,10 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
         leader, base = house.metaserver.peers[ours.server], tmp_path / "candidates"
         (made(base / "photos") / "holiday.jpg").touch()
         (made(base / "diary" / "journal") / "monday").touch()
-        (made(base / "twin") / "identity").write_bytes((ours.folder / "identity").read_bytes())
-        foreign = (ours.folder / "identity").read_text().replace('"test"', '"another"')
+        (made(base / "twin") / "identity").write_bytes((ours.directory / "identity").read_bytes())
+        foreign = (ours.directory / "identity").read_text().replace('"test"', '"another"')
         (made(base / "foreign") / "identity").write_text(foreign)
-        (base / "link").symlink_to(ours.folder / "incoming")
+        (base / "link").symlink_to(ours.directory / "incoming")
         reasons = {
             base / "missing": "create the directory",
             base / "photos": "holds holiday.jpg",
@@ -56,8 +56,8 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
             base / "link": "overlaps the disk",
             made(base / "shared", 0o1777): "writable for every user",
             made(base / "busy"): "in use by another",
-            other.folder: f"belongs to server {other.server:016x}",
-            other.folder / "incoming": "the data directory of a server",
+            other.directory: f"belongs to server {other.server:016x}",
+            other.directory / "incoming": "the data directory of a server",
             tmp_path: "overlaps the disk",
             "relative": "must be absolute",
             "/new\nline": "must be absolute",
@@ -67,11 +67,11 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
             os.chown(made(base / "theirs"), 1234, 1234)
             reasons[base / "theirs"] = "must belong to user 0"
         with locked(str(base / "busy"), "server"):
-            before = tree(base), tree(other.folder), tree(ours.folder)
+            before = tree(base), tree(other.directory), tree(ours.directory)
             for path, reason in reasons.items():
                 assert reason in (await refused(leader.call(ApplyToDisk(ADD, str(path))))).detail
-            assert (tree(base), tree(other.folder), tree(ours.folder)) == before
-        again = await leader.call(ApplyToDisk(ADD, f"{ours.folder}/"))
+            assert (tree(base), tree(other.directory), tree(ours.directory)) == before
+        again = await leader.call(ApplyToDisk(ADD, f"{ours.directory}/"))
         assert (again.changed, len(again.disks)) == (False, 1)
         client = await house.client(ours)
         error = await refused(client.call(ApplyToDisk(ADD, str(made(base / "good")))))
@@ -114,7 +114,7 @@ async def test_pipelined_writes_keep_their_order_during_a_move(open_house, tmp_p
         expected, serial, outcomes = bytearray(b"x" * 300 * KIB), 1, []
         await client.call(WriteChunk(7, 5, 0, True, serial, []), payload=[bytes(expected)])
         await leader.call(ApplyToDisk(ADD, str(made(tmp_path / "second"))))
-        await leader.call(ApplyToDisk(DRAIN, str(server.folder)))
+        await leader.call(ApplyToDisk(DRAIN, str(server.directory)))
         is_draining = True
         while is_draining:
             is_draining = (await leader.call(GetDisks())).disks[0].chunks > 0

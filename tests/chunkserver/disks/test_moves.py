@@ -208,9 +208,9 @@ def test_a_chunk_that_needs_space_moves_to_a_disk_with_little_space(is_replaced)
             first.capacity_bytes -= first.space().free_bytes
             await trio.sleep(1)  # a store caches its free space
             with pytest.raises(TideError, match="no space"):
-                stores.check_room(1, 40 * MIB)
+                stores.check_space(1, 40 * MIB)
             with pytest.raises(TideError, match="leaving a full disk"):
-                stores.stage(1, 2) if is_replaced else stores.check_room(1, MIB)
+                stores.stage(1, 2) if is_replaced else stores.check_space(1, MIB)
             await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
             await machine.put(1, b"y" * MIB, 256 * KIB)
             assert await machine.get(1) == b"x" * 256 * KIB + b"y" * MIB
@@ -230,7 +230,7 @@ def test_a_writer_does_not_wait_for_a_move_that_fails():
                 assert machine.stores.request_move(1, MIB)
             await machine.until(lambda: not machine.stores.request_move(1, MIB))
             with pytest.raises(TideError, match="no space"):
-                machine.stores.check_room(1, MIB)
+                machine.stores.check_space(1, MIB)
             assert await machine.get(1) == b"x" * 256 * KIB
 
     in_virtual_time(main)

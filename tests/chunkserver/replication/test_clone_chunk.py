@@ -145,7 +145,7 @@ async def test_a_damaged_block_is_not_cloned(open_house):
         for client in clients:
             await client.call(put(0), payload=[b"x" * 200_000])
         await first.stop()
-        path = first.folder / "chunks/07/0000000000000007"
+        path = first.directory / "chunks/07/0000000000000007"
         damaged = bytearray(path.read_bytes())
         damaged[64 * KIB + 70_000] ^= 4
         path.write_bytes(damaged)

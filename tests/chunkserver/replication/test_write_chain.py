@@ -102,7 +102,7 @@ async def test_what_does_not_follow_in_order_is_refused(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         assert (await refused(client.call(write(house, serial=2)))).code is Code.OUT_OF_ORDER
-        assert not house.servers[0].folder.joinpath("chunks/07/0000000000000007").exists()
+        assert not house.servers[0].directory.joinpath("chunks/07/0000000000000007").exists()
         await client.call(write(house, serial=1), payload=[b"x"])
         assert (await refused(client.call(write(house, serial=1)))).code is Code.OUT_OF_ORDER
         assert (await refused(client.call(write(house, serial=3)))).code is Code.OUT_OF_ORDER
@@ -289,7 +289,7 @@ async def test_deleted_chunks_are_gone_up_to_the_version_named(open_house):
         await peer.call(DeleteChunks([(7, V), (8, V - 1), (9, V)]))
         assert (await refused(read(house, house.servers[0], 0, 1))).code is Code.NO_CHUNK
         assert await read(house, house.servers[0], 0, 1, handle=8) == b"x"
-        assert not house.servers[0].folder.joinpath("chunks/07/0000000000000007").exists()
+        assert not house.servers[0].directory.joinpath("chunks/07/0000000000000007").exists()
 
 
 async def test_a_flipped_bit_is_never_served_and_is_reported(open_house):
@@ -299,7 +299,7 @@ async def test_a_flipped_bit_is_never_served_and_is_reported(open_house):
         await client.call(write(house), payload=[b"x" * 200_000])
         await client.call(SyncChunk(7, V))
         await server.stop()
-        path = server.folder / "chunks/07/0000000000000007"
+        path = server.directory / "chunks/07/0000000000000007"
         content = bytearray(path.read_bytes())
         content[64 * KIB + 70_000] ^= 4
         path.write_bytes(content)

@@ -119,8 +119,8 @@ async def test_what_a_killed_server_left_is_written_again_before_it_is_believed(
 async def test_records_of_a_journal_that_could_not_be_synced():
     """The next start reads them in the page cache, and says of them that they are safe."""
     disk = ForgetfulDisk(SimulatedRandomness("disk"))
-    disk.make_folder(JOURNAL)
-    await disk.sync_folder("")
+    disk.make_directory(JOURNAL)
+    await disk.sync_directory("")
     await journal_on(disk).create()
     journal = journal_on(disk)
     await journal.read()

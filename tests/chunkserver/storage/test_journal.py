@@ -20,8 +20,8 @@ def journal_on(disk: CrashDisk) -> Journal:
 
 async def new_disk(seed: int) -> CrashDisk:
     disk = CrashDisk(SimulatedRandomness(f"disk {seed}"), latency_s=0.01)
-    disk.make_folder(JOURNAL)
-    await disk.sync_folder("")
+    disk.make_directory(JOURNAL)
+    await disk.sync_directory("")
     await journal_on(disk).create()
     return disk
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.chunkserver.storage import chunk_table, durability
 from tidefs.chunkserver.storage import store as store_module
-from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_folder, chunk_path
+from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_directory, chunk_path
 from tidefs.chunkserver.storage.journal_format import JOURNAL, Kind, number_body, pack_record
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
@@ -198,7 +198,7 @@ def fill_segment(store, *, left_bytes):
 
 
 @pytest.mark.parametrize("end", ["kill", "crash"])
-async def test_chunks_are_deleted_when_there_is_no_room_for_a_whole_segment(end):
+async def test_chunks_are_deleted_when_there_is_no_space_for_a_whole_segment(end):
     bench = Bench(capacity_bytes=24 * MIB)
     await bench.format()
     async with bench.store(end) as store:
@@ -228,7 +228,7 @@ async def test_synced_writes_go_on_in_place_and_leave_the_reserve_alone():
         assert await content(store, 5) == bytes([39]) * 8 * BLOCK
 
 
-async def test_a_deletion_that_finds_no_room_half_way_gives_room_for_the_rest():
+async def test_a_deletion_that_finds_no_space_half_way_gives_space_for_the_rest():
     bench = Bench(capacity_bytes=24 * MIB)
     await bench.format()
     chunks = [(handle, 1) for handle in range(5, 25)]
@@ -364,7 +364,7 @@ async def test_a_file_that_was_only_begun_when_the_machine_crashed_is_no_damage(
     async with bench.store("crash") as store:
         store.create(5, 1)
         write(store, 5, 0, b"x" * 3 * BLOCK)
-        await bench.disk.sync_folder(chunk_folder(5))
+        await bench.disk.sync_directory(chunk_directory(5))
     async with bench.store() as store:
         assert not bench.disk.exists("damaged")
         assert bench.disk.exists(chunk_path(5)) == bool(store.reports())

@@ -10,7 +10,7 @@ import random
 import pytest
 import trio
 import trio.testing
-from tidefs.chunkserver.storage.store import Settings, Store, make_folders
+from tidefs.chunkserver.storage.store import Settings, Store, make_directories
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, KIB, MIB
 from tidefs.tests.depth import deep
 from tidefs.tests.sim import determinism
@@ -216,7 +216,7 @@ class Run:
 
 async def campaign(seed: int, *, cold_percent: int = 0) -> None:
     run = Run(seed, cold_percent=cold_percent)
-    await make_folders(run.disk, SETTINGS)
+    await make_directories(run.disk, SETTINGS)
     for _ in range(4):
         end = run.random.choice(["stop", "kill", "crash", "crash"])
         await run.life(run.random.randrange(60), end)

@@ -184,23 +184,23 @@ class TestAttributes:
         assert cache.get(4) is not None
 
 
-class TestPromises:
+class TestLeases:
     def setup_method(self):
         self.clock = Clock()
         self.lease_until_ns = self.clock.now + 10 * SECOND
-        trust = Trust(Ground.PROMISED)
+        trust = Trust(Ground.LEASED)
         self.cache = AttributesCache(self.clock, trust, lambda: self.lease_until_ns)
 
     def test_what_is_not_promised_is_not_believed(self):
         self.cache.see(attributes())
         assert self.cache.trusted(2) is None
-        self.cache.see(attributes(), promised=True)
+        self.cache.see(attributes(), leased=True)
         assert self.cache.trusted(2) is not None
         assert self.cache.trust_ms(2) == 0, "the kernel asks each time"
 
     def test_until_it_is_recalled(self):
-        self.cache.see(attributes(), promised=True)
-        self.cache.see(attributes(3), promised=True)
+        self.cache.see(attributes(), leased=True)
+        self.cache.see(attributes(3), leased=True)
         self.cache.recall(2)
         assert self.cache.trusted(2) is None
         assert self.cache.trusted(3) is not None
@@ -208,14 +208,14 @@ class TestPromises:
         assert self.cache.trusts_all([3])
 
     def test_on_a_new_connection_nothing_is_promised(self):
-        self.cache.see(attributes(), promised=True)
+        self.cache.see(attributes(), leased=True)
         self.cache.recall_all()
         assert self.cache.trusted(2) is None
-        self.cache.see(attributes(), promised=True)
+        self.cache.see(attributes(), leased=True)
         assert self.cache.trusted(2) is not None
 
     def test_no_longer_than_the_lease(self):
-        self.cache.see(attributes(), promised=True)
+        self.cache.see(attributes(), leased=True)
         self.cache.claim(2)
         self.clock.now += 10 * SECOND
         assert self.cache.trusted(2) is None
@@ -225,7 +225,7 @@ class TestPromises:
         assert self.cache.claimed(2)
 
     def test_not_while_a_change_of_ours_may_have_been_made(self):
-        self.cache.see(attributes(change=5), promised=True)
+        self.cache.see(attributes(change=5), leased=True)
         ended = self.cache.begin_change([2, 77])
         assert self.cache.trusted(2) is None
         self.cache.see(attributes(change=6), own=True)
@@ -238,7 +238,7 @@ class TestPromises:
         self.cache.claim(2)
         assert not self.cache.claimed(2), "nothing is known of it"
         for recall in (lambda: self.cache.recall(2), self.cache.recall_all):
-            self.cache.see(attributes(), promised=True)
+            self.cache.see(attributes(), leased=True)
             assert not self.cache.claimed(2)
             self.cache.claim(2)
             assert self.cache.claimed(2)

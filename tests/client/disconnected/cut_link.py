@@ -114,10 +114,10 @@ class LinkedChunks(FakeChunks):
         await super().write(*arguments, **named)
 
 
-def forget_promises(cluster, meta):
+def forget_leases(cluster, meta):
     """As when the lease of a session has ended."""
-    for promised in cluster.promises.values():
-        promised.pop(meta, None)
+    for leased in cluster.leases.values():
+        leased.pop(meta, None)
 
 
 class CutMount:
@@ -151,7 +151,7 @@ class CutMount:
         await self.reaches(State.DISCONNECTED)
         if expires:
             self.wire.meta.expire_session()
-        forget_promises(self.cluster, self.wire.meta)
+        forget_leases(self.cluster, self.wire.meta)
 
     async def come_back(self):
         """The servers answer again, and get all changes."""
@@ -183,7 +183,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
     mode = MODES["coda"]
     async with trio.open_nursery() as nursery:
         ports = Ports(TrioClock(), SimulatedRandomness("the mount"), disk, None)
-        link = Link(FakeMeta(cluster, promised=True))
+        link = Link(FakeMeta(cluster, leased=True))
         link.is_linked = linked
         local, containers = await open_here(ports, "test", CONTAINERS_BYTES)
         servers = local.servers(ports, link)
@@ -199,7 +199,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
 
         @asynccontextmanager
         async def courier():
-            meta = FakeMeta(cluster, promised=True)
+            meta = FakeMeta(cluster, leased=True)
             async with trio.open_nursery() as own:
                 nfs = MODES[COURIER_MODE]
                 vfs = new_vfs(Environment(meta, chunks, ports.clock, nfs, own, write_back=False))
@@ -208,7 +208,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
                 finally:
                     with trio.CancelScope(shield=True):
                         await vfs.close()
-                    forget_promises(cluster, meta)
+                    forget_leases(cluster, meta)
                     own.cancel_scope.cancel()
 
         sender = Reintegration(local, servers, containers, vfs.core.metadata, "laptop", courier)

@@ -30,7 +30,7 @@ def small(monkeypatch):
     monkeypatch.setattr(journal, "REWRITTEN_MIN_BYTES", 2 * KIB)
     monkeypatch.setattr(journal, "PAIRS_AT_ONCE", 3)
     monkeypatch.setattr(journal, "SPARE_BYTES", 16 * KIB)
-    monkeypatch.setattr(journal, "ROOM_BYTES", 4 * KIB)
+    monkeypatch.setattr(journal, "SPACE_BYTES", 4 * KIB)
     monkeypatch.setattr(frames, "ALLOCATED_BYTES", 8 * KIB)
 
 
@@ -346,7 +346,7 @@ async def test_a_name_that_was_not_synced_is_synced_later(disk, monkeypatch):
         raise TideError(Code.DEVICE_ERROR, "syncing")
 
     with monkeypatch.context() as broken:
-        broken.setattr(disk, "sync_folder", fail)
+        broken.setattr(disk, "sync_directory", fail)
         with pytest.raises(TideError):
             await one.write_anew()
     one.put(b"a", b"1")

@@ -29,18 +29,18 @@ def known(inode, kind):
     return attributes.Attributes(inode, kind, 0o755, 1, 2, 3, 0, 4, 5, 6, 7, 8, 9, 10, False, "")
 
 
-def opened(folder):
-    return open_local(Ports(TrioClock(), None, RealDisk(str(folder)), None))
+def opened(directory):
+    return open_local(Ports(TrioClock(), None, RealDisk(str(directory)), None))
 
 
-async def write(folder):
+async def write(directory):
     """Make a journal with records of each kind."""
-    local = await opened(folder)
+    local = await opened(directory)
     names = {b"old": Dentry(2, attributes.Kind.FILE, 3)}
     local.tree.node(known(ROOT, attributes.Kind.DIRECTORY))
     local.tree.all_names(known(ROOT, attributes.Kind.DIRECTORY), names)
     local.tree.node(known(2, attributes.Kind.FILE))
-    emulator = Emulator(local.journal, local.tree, local.log, TrioClock(), RealDisk(str(folder)))
+    emulator = Emulator(local.journal, local.tree, local.log, TrioClock(), RealDisk(str(directory)))
     emulator.answer(Create(ROOT, b"new", attributes.Kind.FILE, 0o644, 1, 2, 0, True, False))
     emulator.store(NEW, 5, 5, 6)
     emulator.answer(Unlink(ROOT, b"old"))
@@ -49,8 +49,8 @@ async def write(folder):
     await local.journal.close()
 
 
-async def check(folder):
-    local = await opened(folder)
+async def check(directory):
+    local = await opened(directory)
     assert local.journal.damage is None
     changes = [(request_of(change), change) for _, change in local.log.all()]
     assert {type(request) for request, _ in changes} == {Create, Publish, Unlink}

@@ -29,7 +29,7 @@ async def written_back(disk):
         file = disk.open(path)
         await file.sync()
         file.close()
-        await disk.sync_folder(path.rpartition("/")[0])
+        await disk.sync_directory(path.rpartition("/")[0])
 
 
 def is_part(found, content):
@@ -247,7 +247,7 @@ async def fill(anna, written):
         written[path] = content
 
 
-async def test_another_clusters_folder_is_begun_anew_and_nothing_is_lost(autojump_clock, caplog):
+async def test_another_clusters_directory_is_begun_anew_and_nothing_is_lost(autojump_clock, caplog):
     async with laptops("anna") as (anna,):
         await anna.leave()
         await anna.put("/work", b"all my work")

@@ -23,8 +23,8 @@ def made(cluster, request, before=None):
 
 def test_names_are_as_the_changes_say(cluster):
     """Others had removed, replaced and added some, and this machine has not listed them since."""
-    folder = cluster.apply(meta.MakeDirectory(ROOT, b"folder", 0o755, 0, 0, 0)).attributes
-    for request in (create(b"gone"), create(b"other"), create(b"in it", folder.inode)):
+    directory = cluster.apply(meta.MakeDirectory(ROOT, b"folder", 0o755, 0, 0, 0)).attributes
+    for request in (create(b"gone"), create(b"other"), create(b"in it", directory.inode)):
         cluster.apply(request)
     offline = Offline(cluster.state)
     for request in (
@@ -32,11 +32,11 @@ def test_names_are_as_the_changes_say(cluster):
         meta.Unlink(ROOT, b"other"),
         create(b"other"),
         create(b"new"),
-        meta.Unlink(folder.inode, b"in it"),
+        meta.Unlink(directory.inode, b"in it"),
     ):
         cluster.apply(request)
     before = {name: cluster.state.lookup(ROOT, name).attributes for name in (b"other", b"new")}
-    empty = cluster.state.attributes(folder.inode)
+    empty = cluster.state.attributes(directory.inode)
     changes = [
         made(cluster, create(b"gone")),
         made(cluster, meta.Rename(ROOT, b"new", ROOT, b"other", 0), before[b"new"]),

@@ -9,7 +9,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.promises import Confirm, Nodes
+from tidefs.fs.messages.leases import Confirm, Nodes
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

@@ -107,7 +107,7 @@ async def rename_too_late(mount, cluster):
     await mount.vfs.beforehand.flush()
     mount.known_to_answer("rename", ROOT, b"draft", ROOT, b"letter", 0)
     mount.meta.expire_session()
-    cluster.promises.clear()
+    cluster.leases.clear()
     cluster.apply(meta.Rename(ROOT, b"draft", ROOT, b"theirs", 0))
 
 

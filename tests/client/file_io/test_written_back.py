@@ -78,12 +78,12 @@ async def test_who_has_a_directory_alone_asks_nobody(autojump_clock, cluster, on
                 await mount.lookup(ROOT, name)
         calls(cluster)
         inode, handle = await make(mount, b"a")
-        folder = mount.known_to_answer("mkdir", ROOT, b"folder", 0o755, ME).attributes.inode
-        mount.known_to_answer("symlink", folder, b"link", b"target", ME)
+        directory = mount.known_to_answer("mkdir", ROOT, b"folder", 0o755, ME).attributes.inode
+        mount.known_to_answer("symlink", directory, b"link", b"target", ME)
         mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), None)
-        mount.known_to_answer("link", inode, folder, b"second")
+        mount.known_to_answer("link", inode, directory, b"second")
         mount.known_to_answer("rename", ROOT, b"a", ROOT, b"b", 0)
-        mount.known_to_answer("unlink", folder, b"link")
+        mount.known_to_answer("unlink", directory, b"link")
         assert bytes(mount.known_to_answer("read", handle, 0, 100)) == b"bytes"
         assert calls(cluster) == []
         await mount.fsync(handle, False)
@@ -93,15 +93,15 @@ async def test_who_has_a_directory_alone_asks_nobody(autojump_clock, cluster, on
         compare(cluster, mount)
 
 
-async def test_room_is_asked_for_a_file_that_the_servers_do_not_know(
+async def test_space_is_asked_for_a_file_that_the_servers_do_not_know(
     autojump_clock, cluster, on_alone
 ):
     """As a linker does, with what it is about to write; and df(1), of a new directory."""
     async with on_alone() as mount:
         _, handle = await make(mount, data=b"")
         await mount.fallocate(handle, 0, 0, 10_000)
-        folder = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
-        assert (await mount.statfs(folder)).total_bytes
+        directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        assert (await mount.statfs(directory)).total_bytes
         assert cluster.state.lookup(ROOT, b"file").attributes.size == 10_000
 
 
@@ -135,7 +135,7 @@ async def test_what_is_in_a_directory_is_claimed_at_once(autojump_clock, cluster
         for number in range(40):
             await maker.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
         await maker.vfs.beforehand.flush()
-        cluster.promises.clear()  # as if it had gone
+        cluster.leases.clear()  # as if it had gone
         for number in range(40):
             await mount.lookup(ROOT, b"%d" % number)
         found = calls(cluster)
@@ -149,29 +149,29 @@ async def test_what_is_in_a_directory_is_claimed_at_once(autojump_clock, cluster
         assert found.count("ClaimFree") == 1
 
 
-async def remove_tree(mount, folders):
-    for folder in folders:
-        found = (await mount.lookup(ROOT, folder)).attributes.inode
+async def remove_tree(mount, directories):
+    for directory in directories:
+        found = (await mount.lookup(ROOT, directory)).attributes.inode
         handle = (await mount.opendir(found)).handle
         names = [entry.name for entry, _ in await mount.readdir(handle, 0)]
         await mount.releasedir(handle)
         for name in names:
             await mount.unlink(found, name)
-        await mount.rmdir(ROOT, folder)
+        await mount.rmdir(ROOT, directory)
         await trio.sleep(0.01)
 
 
 async def test_a_tree_of_small_directories_is_removed_here_first(autojump_clock, cluster, on):
-    folders = [b"%d" % number for number in range(20)]
+    directories = [b"%d" % number for number in range(20)]
     async with on("strict", "strict", write_back=True) as (one, other):
-        for folder in folders:
-            made = (await one.mkdir(ROOT, folder, 0o755, ME)).attributes.inode
+        for directory in directories:
+            made = (await one.mkdir(ROOT, directory, 0o755, ME)).attributes.inode
             for name in (b"a", b"b"):
                 await one.mknod(made, name, Kind.FILE, 0o644, 0, ME)
         await one.vfs.beforehand.flush()
-        cluster.promises.clear()  # as if it had gone
+        cluster.leases.clear()  # as if it had gone
         calls(cluster)
-        await remove_tree(other, folders[:10])
+        await remove_tree(other, directories[:10])
         assert calls(cluster).count("Unlink") < 5, "nobody else uses them"
         await other.vfs.beforehand.flush()
         assert cluster.state.attributes(ROOT).size == 10
@@ -188,7 +188,7 @@ async def test_small_files_that_are_read_one_after_the_other_come_together(
             await maker.write(handle, 0, b"%d bytes" % number)
             await maker.release(handle)
         await maker.vfs.beforehand.flush()
-        cluster.promises.clear()  # as if it had gone
+        cluster.leases.clear()  # as if it had gone
         calls(cluster)
         for number in range(100):
             inode = (await mount.lookup(ROOT, b"%d" % number)).attributes.inode
@@ -206,26 +206,26 @@ async def test_who_reads_whole_directories_gets_each_with_its_first_file(
 ):
     """As ``grep -r`` does. The kernel knows all names from the listings, and looks up none."""
     async with on("nfs", "strict") as (maker, mount):
-        folders = []
-        for folder in range(10):
-            name = b"%d" % folder
-            folders.append((await maker.mkdir(ROOT, name, 0o755, ME)).attributes.inode)
+        directories = []
+        for directory in range(10):
+            name = b"%d" % directory
+            directories.append((await maker.mkdir(ROOT, name, 0o755, ME)).attributes.inode)
             for number in range(3):
                 made, opened = await maker.create(
-                    folders[-1], b"%d" % number, 0o644, RW | os.O_CREAT, ME
+                    directories[-1], b"%d" % number, 0o644, RW | os.O_CREAT, ME
                 )
                 await maker.write(opened.handle, 0, b"%d bytes" % made.attributes.inode)
                 await maker.release(opened.handle)
         calls(cluster)
-        for folder in folders:
-            handle = (await mount.opendir(folder)).handle
+        for directory in directories:
+            handle = (await mount.opendir(directory)).handle
             for _, known in await mount.readdir(handle, 0):
                 inode = known.attributes.inode
                 opened = await mount.open(inode, os.O_RDONLY)
                 assert bytes(await mount.read(opened.handle, 0, 99)) == b"%d bytes" % inode
                 await mount.release(opened.handle)
         found = calls(cluster)
-        assert found.count("GetContents") <= len(folders) + 2
+        assert found.count("GetContents") <= len(directories) + 2
         assert found.count("GetContent") == 0
 
 
@@ -326,7 +326,7 @@ async def test_who_opens_a_file_after_its_lock_was_lost_reads_it(
         await mount.setlk(handle, 1, lock, wait=False, flock=False)
         await mount.write(handle, 0, b"locked")
         mount.meta.expire_session()
-        cluster.promises.clear()
+        cluster.leases.clear()
         theirs = await other.open(inode, RW)
         await other.write(theirs.handle, 0, b"theirs")
         await other.fsync(theirs.handle, False)
@@ -406,7 +406,7 @@ async def test_bytes_that_are_kept_do_not_replace_later_ones(
         theirs = await other.open(inode, RW)
         await mount.write(handle, 5, b"kept")
         mount.meta.expire_session()
-        cluster.promises.clear()
+        cluster.leases.clear()
         await other.write(theirs.handle, 0, b"their bytes")
         with pytest.raises(TideError) as caught:
             await mount.fsync(handle, False)
@@ -434,7 +434,7 @@ async def test_a_batch_whose_answer_was_lost_with_the_session_is_not_sent_twice(
             if isinstance(request, Reintegrate) and not lost:
                 lost.append(request)
                 mount.meta.expire_session()
-                cluster.promises.clear()
+                cluster.leases.clear()
                 await other.write(theirs.handle, 5, b"theirs")
                 raise TideError(Code.SESSION_EXPIRED, "its answer is lost")
             return reply
@@ -488,10 +488,10 @@ async def test_who_looks_sees_all_that_was_done_before(autojump_clock, cluster, 
     async with on_alone("strict", "strict") as (maker, other):
         with suppress(TideError):
             await maker.lookup(ROOT, b"folder")
-        folder = maker.known_to_answer("mkdir", ROOT, b"folder", 0o755, ME).attributes.inode
+        directory = maker.known_to_answer("mkdir", ROOT, b"folder", 0o755, ME).attributes.inode
         inode, _ = await make(maker, b"cause")
-        await make(maker, b"effect", parent=folder)
-        await other.lookup(folder, b"effect")
+        await make(maker, b"effect", parent=directory)
+        await other.lookup(directory, b"effect")
         assert cluster.content(inode) == b"bytes"
         assert (await other.getattr(inode, None)).attributes.size == 5
 
@@ -545,7 +545,7 @@ async def test_what_others_have_changed_meanwhile_stays(autojump_clock, cluster,
         await mount.fsync(handle, False)
         await mount.write(handle, 0, b"mine")
         mount.meta.expire_session()
-        cluster.promises.clear()
+        cluster.leases.clear()
         cluster.apply(meta.Commit(inode, 6, None, [meta.Patch(0, 6)], [], 0, False), b"theirs")
         with pytest.raises(TideError) as caught:
             await mount.fsync(handle, False)
@@ -626,17 +626,17 @@ class Tree:
 
     def __init__(self, cluster, mount, other):
         self.cluster, self.mount, self.other = cluster, mount, other
-        self.folders = [ROOT]
+        self.directories = [ROOT]
 
-    def folder(self, place):
-        return self.folders[place % len(self.folders)]
+    def directory(self, place):
+        return self.directories[place % len(self.directories)]
 
     async def found(self, place, name):
-        return (await self.mount.lookup(self.folder(place), name)).attributes
+        return (await self.mount.lookup(self.directory(place), name)).attributes
 
     async def make(self, place, name, size):
         flags = RW | os.O_CREAT | os.O_EXCL
-        _, opened = await self.mount.create(self.folder(place), name, 0o666, flags, ME)
+        _, opened = await self.mount.create(self.directory(place), name, 0o666, flags, ME)
         data = b"%d|" % size * (size // 2 + 1)
         data = data[:size]
         for start in range(0, size, 5_000):
@@ -646,31 +646,33 @@ class Tree:
         await self.mount.release(opened.handle)
 
     async def mkdir(self, place, name, mode):
-        known = await self.mount.mkdir(self.folder(place), name, 0o755, ME)
-        self.folders.append(known.attributes.inode)
+        known = await self.mount.mkdir(self.directory(place), name, 0o755, ME)
+        self.directories.append(known.attributes.inode)
         await self.mount.setattr(known.attributes.inode, NewAttributes(mode=mode), None)
 
     async def symlink(self, place, name):
-        await self.mount.symlink(self.folder(place), name, b"to", ME)
+        await self.mount.symlink(self.directory(place), name, b"to", ME)
 
     async def link(self, place, name, new_place, new_name):
         attributes = await self.found(place, name)
         if attributes.kind is not Kind.DIRECTORY:
-            await self.mount.link(attributes.inode, self.folder(new_place), new_name)
+            await self.mount.link(attributes.inode, self.directory(new_place), new_name)
 
     async def unlink(self, place, name):
         await self.found(place, name)
-        await self.mount.unlink(self.folder(place), name)
+        await self.mount.unlink(self.directory(place), name)
 
     async def rmdir(self, place, name):
         await self.found(place, name)
-        await self.mount.rmdir(self.folder(place), name)
+        await self.mount.rmdir(self.directory(place), name)
 
     async def rename(self, place, name, new_place, new_name, flags):
         await self.found(place, name)
         with suppress(TideError):
             await self.found(new_place, new_name)
-        await self.mount.rename(self.folder(place), name, self.folder(new_place), new_name, flags)
+        await self.mount.rename(
+            self.directory(place), name, self.directory(new_place), new_name, flags
+        )
 
     async def set(self, place, name, mode):
         inode = (await self.found(place, name)).inode
@@ -711,7 +713,7 @@ class Tree:
         """Another mount lists a directory, and finds it as the one that changes it does."""
         listings = []
         for mount in (self.other, self.mount):
-            opened = await mount.opendir(self.folder(place))
+            opened = await mount.opendir(self.directory(place))
             listed = await mount.readdir(opened.handle, 0)
             mount.vfs.releasedir(opened.handle)
             seen = [(entry.name, replace(known.attributes, atime_ns=0)) for entry, known in listed]

@@ -10,10 +10,10 @@ from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.requests import NODEID
 from tidefs.fs.errors import Code, TideError
 
-FOLDER, FILE = 7, 8
+DIRECTORY, FILE = 7, 8
 
 
-class Promises:
+class Leases:
     """Notes which names come into doubt."""
 
     changing_thread = 0
@@ -37,17 +37,17 @@ class Promises:
 
 @pytest.mark.parametrize(
     ("code", "doubted"),
-    [(Code.NOT_EMPTY, []), (Code.NO_ENTRY, []), (Code.TIMED_OUT, [(FOLDER, b"name")])],
+    [(Code.NOT_EMPTY, []), (Code.NO_ENTRY, []), (Code.TIMED_OUT, [(DIRECTORY, b"name")])],
 )
 async def test_a_name_is_in_doubt_only_when_it_may_be_gone(code, doubted):
     async def refuse():
         raise TideError(code, "asked for")
 
     table = defaultdict(lambda: Operation(None, lambda header, arguments: refuse(), None))
-    promises = Promises()
-    keep_coherent(SimpleNamespace(by_opcode=table, forgets=[]), promises)
+    leases = Leases()
+    keep_coherent(SimpleNamespace(by_opcode=table, forgets=[]), leases)
     header = [0] * 16
-    header[NODEID] = FOLDER
+    header[NODEID] = DIRECTORY
     with pytest.raises(TideError):
         await table[Opcode.RMDIR].call(header, (b"name",))
-    assert promises.doubted == doubted
+    assert leases.doubted == doubted

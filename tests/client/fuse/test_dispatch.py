@@ -25,7 +25,7 @@ from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
 FILE = Attributes(7, Kind.FILE, 0o640, 1, 0, 0, 0, 0, 0, 0, 0, 0, change=1, data_version=1)
 KNOWN = Known(FILE, 0, 0)
-PATIENCE_S = dispatch.INTERRUPT_PATIENCE_MS / 1000
+TIMEOUT_S = dispatch.INTERRUPT_TIMEOUT_MS / 1000
 
 
 class Asked(MemoryFileSystem):
@@ -181,7 +181,7 @@ async def test_a_signal_ends_the_request_of_who_dies_of_it(autojump_clock, dying
     async with served() as kernel:
         one, two = await asked(kernel, b"one", b"two")
         kernel.interrupt(one)
-        await trio.sleep(2 * PATIENCE_S)
+        await trio.sleep(2 * TIMEOUT_S)
         assert kernel.replies() == []
         dying.add(4711)
         await trio.sleep(1)
@@ -205,7 +205,7 @@ async def test_any_signal_ends_the_waiting_for_a_lock_and_nothing_else(
         kernel.interrupt(unlocking)
         await until_quiet()
         assert kernel.replies() == ([(wanted, errno.EINTR)] if opcode is Opcode.SETLKW else [])
-        await trio.sleep(2 * PATIENCE_S)
+        await trio.sleep(2 * TIMEOUT_S)
         assert kernel.replies() == []
         kernel.file_system.unlocked.set()
         await until_quiet()
@@ -218,10 +218,10 @@ async def test_who_dies_is_given_time_for_the_answer(autojump_clock, dying):
         one, two = await asked(kernel, b"one", b"two")
         kernel.interrupt(one)
         kernel.interrupt(two)
-        await trio.sleep(PATIENCE_S * 0.9)
+        await trio.sleep(TIMEOUT_S * 0.9)
         kernel.file_system.asked[b"one"].resolve(KNOWN)
         assert kernel.replies() == [(one, 0)]
-        await trio.sleep(PATIENCE_S * 0.2)
+        await trio.sleep(TIMEOUT_S * 0.2)
         assert kernel.replies() == [(two, errno.EINTR)]
 
 
@@ -230,17 +230,17 @@ async def test_a_signal_is_not_forgotten_when_the_answer_takes_longer(autojump_c
     async with served() as kernel:
         (one,) = await asked(kernel, b"one")
         began_s = trio.current_time()
-        await trio.sleep(PATIENCE_S * 0.6)
+        await trio.sleep(TIMEOUT_S * 0.6)
         if when != "after":
             kernel.interrupt(one)
             await until_quiet()
         if when == "long before":
-            await trio.sleep(PATIENCE_S)
+            await trio.sleep(TIMEOUT_S)
         kernel.file_system.asked[b"one"].resolve(sleeps_and_says(KNOWN))
         if when == "after":
             kernel.interrupt(one)
         dying.add(4711)
-        await trio.sleep_until(began_s + PATIENCE_S * (1.2 if when != "long before" else 1.8))
+        await trio.sleep_until(began_s + TIMEOUT_S * (1.2 if when != "long before" else 1.8))
         assert kernel.replies() == [(one, errno.EINTR)]
         assert not kernel.dispatcher.waiting
 

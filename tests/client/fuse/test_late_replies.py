@@ -11,7 +11,7 @@ from tidefs.client.fuse.late_replies import (
     RepeatedLookups,
 )
 
-FILE, OTHER, FOLDER = 7, 8, 9
+FILE, OTHER, DIRECTORY = 7, 8, 9
 
 
 async def test_who_has_heard_is_not_waited_for(autojump_clock):
@@ -45,9 +45,9 @@ async def test_a_thread_that_runs_is_waited_for(monkeypatch):
         "tidefs.client.fuse.late_replies.wait_processed", lambda thread: heard.wait()
     )
     made.note(FILE, 1)
-    with trio.move_on_after(0.01) as patience:
+    with trio.move_on_after(0.01) as timeout:
         await made.wait_processed(FILE)
-    assert patience.cancelled_caught
+    assert timeout.cancelled_caught
     heard.set()
     await made.wait_processed(FILE)
     assert not made.has_any([FILE])
@@ -67,12 +67,12 @@ def test_of_a_thread_that_cannot_be_looked_at_nothing_is_believed():
     assert (made.creator_of(FILE), made.creator_of(OTHER)) == (5, 0)
 
 
-def test_who_has_heard_makes_room(monkeypatch):
+def test_who_has_heard_makes_space(monkeypatch):
     looking, deaf = RepeatedLookups(), set(range(1, LOOKUPS_MAX + 1))
     monkeypatch.setattr(late_replies, "has_processed", lambda thread: thread not in deaf)
-    assert not looking.note(FOLDER, 0), "nothing can be known of it"
-    assert all(looking.note(FOLDER, thread) for thread in deaf)
-    assert not looking.note(FOLDER, 1_000)
-    assert looking.note(FOLDER, 1)
+    assert not looking.note(DIRECTORY, 0), "nothing can be known of it"
+    assert all(looking.note(DIRECTORY, thread) for thread in deaf)
+    assert not looking.note(DIRECTORY, 1_000)
+    assert looking.note(DIRECTORY, 1)
     deaf.remove(5)
-    assert looking.note(FOLDER, 1_000)
+    assert looking.note(DIRECTORY, 1_000)

@@ -39,7 +39,7 @@ class Kernel(MemoryFileSystem):
         caches = SimpleNamespace(
             send_from_thread=self.forget_pages,
             invalidate_inode=lambda inode, *, attributes_only: self.told.append("all"),
-            promises=SimpleNamespace(keeps_bytes=lambda *kept: self.kept.append(kept)),
+            leases=SimpleNamespace(keeps_bytes=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
         self.mappings = Mappings(self.table, caches)

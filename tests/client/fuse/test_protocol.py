@@ -88,13 +88,13 @@ def test_a_listing_takes_what_fits(plus):
         (DirectoryEntry(b"x" * (number + 1), number + 1, FILE), Known(FILE, 1, 1))
         for number in range(20)
     ]
-    for room in range(0, 4500, 7):
-        listing = Listing(room, plus=plus)
+    for space in range(0, 4500, 7):
+        listing = Listing(space, plus=plus)
         fitted = listing.add_dot(b".", 1, 1)
-        assert fitted == (room >= (184 - 24 if plus else 32))
+        assert fitted == (space >= (184 - 24 if plus else 32))
         listing.add(entries, 2)
         payload = listing.payload()
-        assert len(payload) <= room
+        assert len(payload) <= space
         assert len(payload) % 8 == 0
         names = list(_names(payload, plus))
         named = [entry.name for entry, _ in entries]

@@ -5,8 +5,8 @@ import re
 import pytest
 from tidefs.client.modes import MODES as BUILT
 from tidefs.deploy.semantics.catalogue import CATALOGUE
+from tidefs.deploy.semantics.guarantees import MODES, SENTENCES
 from tidefs.deploy.semantics.model import ERROR_PREFIX, FAILED, UNFORESEEN, Result, Run, outcome_of
-from tidefs.deploy.semantics.promises import MODES, SENTENCES
 from tidefs.deploy.semantics.steps import (
     NAMES,
     CutOff,
@@ -20,7 +20,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 TESTS = list(CATALOGUE.values())
 OUTCOMES = [(test, outcome) for test in TESTS for outcome in test.outcomes]
-JUDGED = [(test, mode) for test in TESTS for mode in test.promises]
+JUDGED = [(test, mode) for test in TESTS for mode in test.guarantees]
 
 
 def named(value):
@@ -44,7 +44,7 @@ def test_each_outcome_is_recognised(test, outcome):
 
 @pytest.mark.parametrize(("test", "mode"), JUDGED, ids=named)
 def test_what_a_mode_does_not_allow_is_detected(test, mode):
-    allowed = test.promises[mode].allowed
+    allowed = test.guarantees[mode].allowed
     for outcome in test.outcomes:
         name = outcome_of(test, outcome.example)
         among_others = result(test, mode, *sorted(allowed), name)
@@ -59,7 +59,7 @@ def test_a_failed_call_and_the_unforeseen_are_never_allowed(test):
         strange = outcome_of(test, fine | {name: "torn bytes of nobody"})
         assert (failed, strange) == (FAILED, UNFORESEEN)
     assert outcome_of(test, fine | {"opens x": f"{ERROR_PREFIX}No such file"}) == FAILED
-    for mode in test.promises:
+    for mode in test.guarantees:
         assert result(test, mode, FAILED, UNFORESEEN).forbidden == [UNFORESEEN, FAILED]
 
 
@@ -68,11 +68,11 @@ def test_each_test_is_whole(test):
     names = [outcome.name for outcome in test.outcomes]
     assert len(set(names)) == len(names)
     cuts = any(isinstance(part, Step) and isinstance(part.action, CutOff) for part in test.program)
-    assert set(test.promises) == ({"coda"} if cuts else set(MODES))
-    for promise in test.promises.values():
-        assert promise.allowed
-        assert promise.allowed <= set(names)
-        assert promise.because
+    assert set(test.guarantees) == ({"coda"} if cuts else set(MODES))
+    for guarantee in test.guarantees.values():
+        assert guarantee.allowed
+        assert guarantee.allowed <= set(names)
+        assert guarantee.because
     mounts = {part.who for part in steps_of(test) if not isinstance(part, KillLeader)}
     assert mounts == set(range(test.mounts))
     assert test.mounts <= len(NAMES)
@@ -105,8 +105,10 @@ def test_who_is_cut_off_is_back_in_the_end():
 
 
 def test_most_tests_tell_the_modes_apart():
-    shared = [test for test in TESTS if len(test.promises) > 1]
-    alike = [test.name for test in shared if len({p.allowed for p in test.promises.values()}) == 1]
+    shared = [test for test in TESTS if len(test.guarantees) > 1]
+    alike = [
+        test.name for test in shared if len({p.allowed for p in test.guarantees.values()}) == 1
+    ]
     assert alike == [
         "own-write",
         "read-after-close",
@@ -127,4 +129,4 @@ def test_every_mode_has_its_row():
 def test_promises_stand_in_the_documentation(mode):
     text = re.sub(r"\s+", " ", (ROOT / "docs" / "semantics.md").read_text())
     missing = [words for words in SENTENCES[mode].values() if words not in text]
-    assert not missing, "docs/semantics.md and deploy/semantics/promises.py say different things"
+    assert not missing, "docs/semantics.md and deploy/semantics/guarantees.py say different things"

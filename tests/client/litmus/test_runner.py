@@ -47,7 +47,7 @@ class NoLink:
 
 @pytest.fixture
 def on_local_disk(tmp_path):
-    """Four mounts that are one folder."""
+    """Four mounts that are one directory."""
     (tmp_path / "here").mkdir()
     runners = []
 
@@ -66,7 +66,7 @@ def on_local_disk(tmp_path):
 def test_a_local_disk_is_sequential(name, on_local_disk):
     test, runner = CATALOGUE[name], on_local_disk()
     runs = [runner.run(test, number, measure=True) for number in range(4)]
-    if "strict" not in test.promises:
+    if "strict" not in test.guarantees:
         assert {run.outcome for run in runs} == {test.outcomes[0].name}, runs
         return
     result = Result(test, "local", "strict", runs)

@@ -8,9 +8,9 @@ import pytest
 from tidefs.deploy.semantics import tables
 from tidefs.deploy.semantics.as_json import as_json
 from tidefs.deploy.semantics.catalogue import CATALOGUE
+from tidefs.deploy.semantics.guarantees import MEANING, MODES
 from tidefs.deploy.semantics.model import FAILED, UNFORESEEN, Result, Run
 from tidefs.deploy.semantics.page import Heading, page
-from tidefs.deploy.semantics.promises import MEANING, MODES
 from tidefs.deploy.semantics.style import SHEET
 from tidefs.deploy.semantics.words import number_of, staleness, time_of, verdict
 from tidefs.tests.client.litmus.results import ALL, BUFFERING, OPEN, RACE, STALE, UNMEASURED
@@ -136,7 +136,7 @@ def test_the_page_says_what_was_seen(read):
         assert MEANING[mode] in read.text
     for result in ALL:
         assert result.test.question in read.text
-        assert result.promise.because in read.text or result.skipped
+        assert result.guarantee.because in read.text or result.skipped
     assert "forbidden: B keeps seeing the file as it was" in read.text
     assert "The old state was shown for 3000 ms." in read.text
     assert "not tried: give --kill-leader" in read.text

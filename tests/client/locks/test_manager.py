@@ -234,8 +234,8 @@ async def test_a_deadlock_across_mounts_is_told_to_one(autojump_clock, cluster, 
             await fcntl(second, two, A, "u", 1, 2)
 
 
-@pytest.mark.parametrize("patience_s", [0.001 * n for n in range(1, 60, 4)])
-async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, patience_s):
+@pytest.mark.parametrize("timeout_s", [0.001 * n for n in range(1, 60, 4)])
+async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, timeout_s):
     """Whatever was under way by then."""
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
@@ -247,7 +247,7 @@ async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, 
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(give_back)
-            with trio.move_on_after(patience_s) as scope:
+            with trio.move_on_after(timeout_s) as scope:
                 await flock(second, two, A, wait=True)
         if not scope.cancelled_caught:
             await flock(second, two, A, "u")
@@ -257,8 +257,8 @@ async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, 
         assert not second.vfs.locks.held
 
 
-@pytest.mark.parametrize("patience_s", [0.001 * n for n in range(1, 40, 3)])
-async def test_who_is_interrupted_keeps_what_it_had(autojump_clock, cluster, on, patience_s):
+@pytest.mark.parametrize("timeout_s", [0.001 * n for n in range(1, 40, 3)])
+async def test_who_is_interrupted_keeps_what_it_had(autojump_clock, cluster, on, timeout_s):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await fcntl(second, two, A, "r", 0, 10)
@@ -271,7 +271,7 @@ async def test_who_is_interrupted_keeps_what_it_had(autojump_clock, cluster, on,
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(give_back)
-            with trio.move_on_after(patience_s) as scope:
+            with trio.move_on_after(timeout_s) as scope:
                 await fcntl(second, two, A, "w", 0, 25, wait=True)
         await trio.sleep(1)
         mine = [set(), set()]

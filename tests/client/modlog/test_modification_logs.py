@@ -66,16 +66,16 @@ async def test_what_is_in_a_log_that_the_servers_forgot_is_told_in_another_one(
         await mount.write(of_old, 5, b"kept")
         with suppress(TideError):
             await mount.lookup(ROOT, b"folder")
-        folder = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
-        small, of_small = await make(mount, b"small", b"small", parent=folder)
-        _, of_large = await make(mount, b"large", LARGE, parent=folder)
-        await mount.rename(folder, b"small", folder, b"moved", 0)
+        directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        small, of_small = await make(mount, b"small", b"small", parent=directory)
+        _, of_large = await make(mount, b"large", LARGE, parent=directory)
+        await mount.rename(directory, b"small", directory, b"moved", 0)
         forget_logs(cluster)
         await mount.fsync(of_large, False)
         assert cluster.content(old) == LARGE[:5] + b"kept" + LARGE[9:]
-        folder = (await mount.lookup(ROOT, b"folder")).attributes.inode
-        moved = (await mount.lookup(folder, b"moved")).attributes.inode
-        large = (await mount.lookup(folder, b"large")).attributes.inode
+        directory = (await mount.lookup(ROOT, b"folder")).attributes.inode
+        moved = (await mount.lookup(directory, b"moved")).attributes.inode
+        large = (await mount.lookup(directory, b"large")).attributes.inode
         assert cluster.content(moved) == b"small"
         assert cluster.content(large) == LARGE
         assert moved != small
@@ -137,7 +137,7 @@ async def test_a_log_is_forgotten_after_its_session(autojump_clock, cluster, on_
         await mount.write(of_theirs, 0, b"mine")
         await make(mount, b"new", LARGE)
         mount.meta.expire_session()
-        cluster.promises.clear()
+        cluster.leases.clear()
         cluster.apply(meta.Commit(theirs, 6, None, [meta.Patch(0, 6)], [], 0, False), b"theirs")
         forget_logs(cluster)
         await mount.fsync(of_kept, False)

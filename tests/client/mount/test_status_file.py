@@ -33,18 +33,18 @@ SERVER = f"""if True:
 
 @pytest.fixture
 def runtime(tmp_path, monkeypatch):
-    folder = tmp_path / "run"
-    monkeypatch.setattr(status_file, "runtime_folder", lambda: folder)
-    folder.mkdir()
-    return folder
+    directory = tmp_path / "run"
+    monkeypatch.setattr(status_file, "runtime_directory", lambda: directory)
+    directory.mkdir()
+    return directory
 
 
 class Server:
     """A process that serves MOUNT, as far as its note is concerned."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         self.process = subprocess.Popen(
-            [sys.executable, "-c", SERVER, folder],
+            [sys.executable, "-c", SERVER, directory],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -209,18 +209,18 @@ def test_what_was_lost_at_the_end_fails_the_unmount(how, server, monkeypatch):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives a folder to another user")
-def test_the_runtime_folder_must_be_our_own(tmp_path, monkeypatch):
+def test_the_runtime_directory_must_be_our_own(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setattr(status_file.os, "geteuid", lambda: 1234)
     with pytest.raises(TideError) as failed:
-        status_file.runtime_folder()
+        status_file.runtime_directory()
     assert failed.value.code is Code.ACCESS_DENIED
     assert str(tmp_path) in str(failed.value)
     os.chown(tmp_path / "tidefs", 1234, 1234)
-    assert stat.S_IMODE(status_file.runtime_folder().stat().st_mode) == 0o700
+    assert stat.S_IMODE(status_file.runtime_directory().stat().st_mode) == 0o700
     (tmp_path / "tidefs").chmod(0o777)
     with pytest.raises(TideError):
-        status_file.runtime_folder()
+        status_file.runtime_directory()
 
 
 def test_what_is_not_ours_is_not_unmounted(tmp_path):

@@ -26,14 +26,14 @@ from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
 from tidefs.tests.sim.user import User
 
-PATIENCE_S = 300
+TIMEOUT_S = 300
 
 
 class Link(FakeMeta):
     """The metaservers of one mount, which it can be cut off from."""
 
-    def __init__(self, cluster, *, promised):
-        super().__init__(cluster, promised=promised)
+    def __init__(self, cluster, *, leased):
+        super().__init__(cluster, leased=leased)
         self.is_cut_off = False
 
     async def probe(self, timeout_ms):
@@ -42,11 +42,11 @@ class Link(FakeMeta):
     def set_cut_off(self, is_cut_off):
         self.is_cut_off = is_cut_off
         if is_cut_off:
-            self.forget_promises()
+            self.forget_leases()
 
-    def forget_promises(self):
+    def forget_leases(self):
         """As when the lease has ended."""
-        for holders in self.cluster.promises.values():
+        for holders in self.cluster.leases.values():
             holders.pop(self, None)
 
     async def exchange(self, request, payload=(), *, session=None):
@@ -69,7 +69,7 @@ class Laptop:
         """Mount, on the disk of the life before."""
         self._tasks = nursery = await self._nursery.start(_hold_tasks)
         self._life = nursery.cancel_scope
-        self.remote = Link(self.cluster, promised=True)
+        self.remote = Link(self.cluster, leased=True)
         ports = Ports(TrioClock(), SimulatedRandomness(self.name), self.disk, None)
         self.local, self.containers = await open_here(ports, "test", CONTAINERS_BYTES)
         self.servers = self.local.servers(ports, self.remote)
@@ -107,14 +107,14 @@ class Laptop:
     @asynccontextmanager
     async def _courier(self):
         nursery = await self._tasks.start(_hold_tasks)
-        link = Link(self.cluster, promised=True)
+        link = Link(self.cluster, leased=True)
         vfs = self._vfs(COURIER_MODE, link, nursery)
         try:
             yield vfs.core
         finally:
             with trio.CancelScope(shield=True):
                 await vfs.close()
-            link.forget_promises()
+            link.forget_leases()
             nursery.cancel_scope.cancel()
 
     # --- the connection
@@ -129,7 +129,7 @@ class Laptop:
     async def come_back(self):
         """Return when the servers have all changes."""
         self.servers.connectivity.order = Order.NONE
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             while self.servers.state is not State.CONNECTED:
                 await self.servers.changed.wait()
         assert not self.local.log
@@ -137,7 +137,7 @@ class Laptop:
     def kill(self):
         """kill -9."""
         self._life.cancel()
-        self.remote.forget_promises()
+        self.remote.forget_leases()
         self.disk.kill()
 
     async def stop(self):

@@ -1,8 +1,8 @@
 """A file is removed or rewritten while the batch that publishes it is being prepared."""
 
 import pytest
+from tidefs.fs.messages.leases import Confirm
 from tidefs.fs.messages.modlog import BeginLog, Reintegrate
-from tidefs.fs.messages.promises import Confirm
 
 from .conftest import Link, laptops
 

@@ -13,7 +13,7 @@ LARGE = bytes(range(1, 251)) * 100
 
 
 def kept(laptop, conflict):
-    """The bytes in the cache folder."""
+    """The bytes in the cache directory."""
     assert not conflict.ours.startswith("/")
     file = laptop.disk.open(conflict.ours)
     try:
@@ -83,7 +83,7 @@ async def test_permissions_that_were_revoked(autojump_clock, two, path):
             assert kept(anna, listed[path]) == b"anna"
 
 
-async def test_servers_that_have_no_room_for_a_while(autojump_clock, two, monkeypatch):
+async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch):
     """Deleted files give theirs back late, so changes wait for it."""
     exchange, refused = FakeMeta.exchange, []
 

@@ -105,7 +105,7 @@ async def test_a_session_that_expired_during_a_suspend_counts(autojump_clock, tw
         await anna.put(F, b"base")
         file = await anna.user.open(NAME)
         await file.write(0, b"anna")
-        anna.remote.forget_promises()
+        anna.remote.forget_leases()
         await bert.put(F, b"bert")
         anna.remote.lose_session()
         await file.close()

@@ -17,7 +17,7 @@ from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
 
 NAMES = ["a", "b", "c"]
-FOLDERS = ["", "/a", "/b", "/a/a"]
+DIRECTORIES = ["", "/a", "/b", "/a/a"]
 LARGE = b"0123456789abcdef" * 2 * KIB
 KINDS = (
     *("write", "write", "write", "replace", "replace", "mkdir", "rename", "rename", "exchange"),
@@ -34,7 +34,7 @@ class Worker:
         self.draw = draw
 
     def path(self):
-        return f"{self.draw.choice(FOLDERS)}/{self.draw.choice(NAMES)}"
+        return f"{self.draw.choice(DIRECTORIES)}/{self.draw.choice(NAMES)}"
 
     async def step(self, kinds=KINDS):
         kind, path, other = self.draw.choice(kinds), self.path(), self.path()

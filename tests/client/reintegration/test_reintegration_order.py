@@ -153,7 +153,7 @@ async def test_on_a_weak_connection_changes_are_sent_when_they_are_old(autojump_
         assert len(anna.cluster.calls) == before, "there is nothing to do"
 
 
-async def test_bytes_that_no_quota_has_room_for_replace_nothing(autojump_clock):
+async def test_bytes_that_no_quota_has_space_for_replace_nothing(autojump_clock):
     cluster = FakeCluster()
     async with laptops("anna", cluster=cluster) as (anna,):
         await anna.put("/f", b"old")

@@ -161,7 +161,7 @@ async def test_the_name_has_a_whole_version_whenever_the_mount_is_killed(
             anna.kill()
             for meta in anna.cluster.metas.values():
                 if meta is not bert.remote:
-                    meta.forget_promises()
+                    meta.forget_leases()
             assert await bert.get(F) in (b"old", LARGE), step
             await anna.start()
             await anna.come_back()

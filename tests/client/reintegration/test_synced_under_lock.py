@@ -6,7 +6,7 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.volumes import Settings, SetVolume
-from tidefs.tests.client.reintegration.conftest import PATIENCE_S
+from tidefs.tests.client.reintegration.conftest import TIMEOUT_S
 from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
 from tidefs.tests.client.reintegration.test_merge_table import F
 
@@ -32,7 +32,7 @@ async def test_they_are_listed_after_a_close_over_the_quota(autojump_clock, two,
         anna.local.conflicts.added = lambda number, conflict: listed.set()
         with pytest.raises(TideError):
             await file.close()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             await listed.wait()
         (conflict,) = anna.conflicts()
         assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, LARGE)

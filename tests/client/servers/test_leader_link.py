@@ -11,6 +11,7 @@ from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.discovery.members import Readdress
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
+from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.meta import (
     GetAttributes,
     KeepAlive,
@@ -20,7 +21,6 @@ from tidefs.fs.messages.meta import (
     ResumeSession,
     Unlink,
 )
-from tidefs.fs.messages.promises import Recall
 from tidefs.tests.client.fake_servers import FakeMeta, Group, World, always, until
 from tidefs.tests.sim.ports import SimulatedClock
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.client.servers.retry import Retry, ask_until, time_limit
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_PATIENCE_MS
+from tidefs.fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
 
 BUSY = TideError(Code.BUSY, "busy", delay_ms=0)
 
@@ -53,7 +53,7 @@ async def test_a_soft_mount_gives_up_after_an_attempt(autojump_clock):
 async def test_nobody_waits_for_ever_for_bytes_that_are_lost(autojump_clock):
     retry, lost = Retry(Clock(), None), TideError(Code.NO_CHUNK, "lost")
     await retry.pause(lost)
-    await trio.sleep(DATA_PATIENCE_MS / 1000)
+    await trio.sleep(DATA_TIMEOUT_MS / 1000)
     await retry.pause(BUSY)
     with pytest.raises(TideError) as caught:
         await retry.pause(lost)

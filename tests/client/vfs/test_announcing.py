@@ -17,21 +17,21 @@ async def test_a_name_goes_while_another_one_has_open_files_told(
         await has_alone(mount)
         with suppress(TideError):
             await mount.lookup(ROOT, b"folder")
-        folder = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
-        for parent in (ROOT, folder):
+        directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        for parent in (ROOT, directory):
             _, handle = await make(mount, parent=parent)
             await mount.release(handle)
         inode = (await mount.lookup(ROOT, b"file")).attributes.inode
         await mount.vfs.beforehand.flush()
         handle = mount.known_to_answer("open", inode, os.O_RDWR).handle
         assert mount.vfs.open_files.unannounced == {inode}
-        mount.vfs.names.forget(folder)  # what its name leads to could be any open file
+        mount.vfs.names.forget(directory)  # what its name leads to could be any open file
         async with trio.open_nursery() as nursery:
             mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), None)
             nursery.start_soon(mount.vfs.beforehand.flush)
             await trio.testing.wait_all_tasks_blocked()
             mount.known_to_answer("setattr", inode, NewAttributes(mode=0o640), None)
-            nursery.start_soon(mount.unlink, folder, b"file")
+            nursery.start_soon(mount.unlink, directory, b"file")
             await trio.testing.wait_all_tasks_blocked()
             nursery.start_soon(mount.unlink, ROOT, b"file")
         await mount.vfs.beforehand.flush()

@@ -282,10 +282,10 @@ async def test_what_cannot_be_stored_does_not_keep_the_turn(autojump_clock, clus
 async def test_an_interrupted_append_is_whole_or_not_at_all(autojump_clock, cluster, on):
     async with on("uncached", "uncached") as (first, second):
         inode, (one, two) = await open_on(first, second)
-        for patience_ms in range(1, 60, 3):
-            with trio.move_on_after(patience_ms / 1000):
-                await first.write(one.handle, 0, record(1, patience_ms, 50))
-            await second.write(two.handle, 0, record(2, patience_ms, 50))
+        for timeout_ms in range(1, 60, 3):
+            with trio.move_on_after(timeout_ms / 1000):
+                await first.write(one.handle, 0, record(1, timeout_ms, 50))
+            await second.write(two.handle, 0, record(2, timeout_ms, 50))
         found = Counter(records_of(cluster.content(inode), 50))
         assert set(found.values()) == {1}
         assert len([1 for writer, _ in found if writer == 2]) == 20
@@ -333,7 +333,7 @@ async def test_a_file_that_was_appended_to_and_closed_is_not_open(
 
 
 async def test_a_soft_mount_lives_on_when_a_turn_cannot_be_given_back(autojump_clock, cluster, on):
-    async with on("nfs", patience_ms=1_000) as mount:
+    async with on("nfs", timeout_ms=1_000) as mount:
         inode, (opened,) = await open_on(mount)
         call = mount.meta.call
 

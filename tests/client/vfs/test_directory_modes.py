@@ -21,27 +21,27 @@ async def make(mount, parent, name):
 
 async def test_its_owner_and_root_may(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await make(mount, 1, b"folder")
-        wrong = mount.setxattr(folder, MODE_XATTR, b"sloppy", 0, uid=ME.uid)
+        directory = await make(mount, 1, b"folder")
+        wrong = mount.setxattr(directory, MODE_XATTR, b"sloppy", 0, uid=ME.uid)
         assert await code_of(wrong) is Code.INVALID
-        others = mount.setxattr(folder, MODE_XATTR, b"strict", 0, uid=OTHER)
+        others = mount.setxattr(directory, MODE_XATTR, b"strict", 0, uid=OTHER)
         assert await code_of(others) is Code.NOT_PERMITTED
         for uid in (0, ME.uid):
-            await mount.setxattr(folder, MODE_XATTR, b"strict", 0, uid=uid)
-            assert cluster.state.attributes(folder).caching == "strict"
-            others = mount.removexattr(folder, MODE_XATTR, uid=OTHER)
+            await mount.setxattr(directory, MODE_XATTR, b"strict", 0, uid=uid)
+            assert cluster.state.attributes(directory).caching == "strict"
+            others = mount.removexattr(directory, MODE_XATTR, uid=OTHER)
             assert await code_of(others) is Code.NOT_PERMITTED
-            await mount.removexattr(folder, MODE_XATTR, uid=uid)
-            assert cluster.state.attributes(folder).caching == ""
+            await mount.removexattr(directory, MODE_XATTR, uid=uid)
+            assert cluster.state.attributes(directory).caching == ""
 
 
 async def test_the_kernel_looks_at_the_name_again(autojump_clock, cluster, on, monkeypatch):
     monkeypatch.setattr("tidefs.client.vfs.directory_modes.NAMES_LOOKED_AT_MAX", 2)
     async with on("nfs") as mount:
         parent = await make(mount, 1, b"parent")
-        folders = [await make(mount, parent, b"%d" % number) for number in range(6)]
+        directories = [await make(mount, parent, b"%d" % number) for number in range(6)]
         mount.kernel.told.clear()
-        await mount.setxattr(folders[4], MODE_XATTR, b"strict", 0)
+        await mount.setxattr(directories[4], MODE_XATTR, b"strict", 0)
         assert mount.kernel.told == [(parent, b"4", "again")]
         await mount.setxattr(1, MODE_XATTR, b"strict", 0)
         assert len(mount.kernel.told) == 1, "the root has no name"
@@ -50,9 +50,9 @@ async def test_the_kernel_looks_at_the_name_again(autojump_clock, cluster, on, m
 async def test_what_is_in_another_mode_is_asked_for(autojump_clock, cluster, on):
     """This mount may change it, and this part of it does not hear of that."""
     async with on("nfs", "strict") as (here, there):
-        folder = await make(here, 1, b"folder")
-        await here.setxattr(folder, MODE_XATTR, b"nfs", 0)
+        directory = await make(here, 1, b"folder")
+        await here.setxattr(directory, MODE_XATTR, b"nfs", 0)
         here.known_to_answer("lookup", 1, b"folder")
-        await here.setxattr(folder, MODE_XATTR, b"strict", 0)
-        await there.setxattr(folder, MODE_XATTR, b"uncached", 0)
+        await here.setxattr(directory, MODE_XATTR, b"strict", 0)
+        await there.setxattr(directory, MODE_XATTR, b"uncached", 0)
         assert (await here.lookup(1, b"folder")).attributes.caching == "uncached"

@@ -122,7 +122,7 @@ async def test_bytes_that_are_gone_do_not_hang_for_ever(autojump_clock, cluster,
 
 
 async def test_a_soft_mount_gives_up(autojump_clock, cluster, on):
-    async with on("nfs", patience_ms=2_000) as mount:
+    async with on("nfs", timeout_ms=2_000) as mount:
         _, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * MIB)
         cluster.weather.write_failures = [failed()] * 1000

@@ -34,14 +34,14 @@ async def touch(mount, parent, name):
     return known.attributes.inode
 
 
-async def new_folder(mount, entries=ENTRIES):
+async def new_directory(mount, entries=ENTRIES):
     """A directory that has not changed for so long that it is trusted for a minute."""
-    folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+    directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
     for at in range(entries):
-        await touch(mount, folder, b"%d" % at)
+        await touch(mount, directory, b"%d" % at)
     await trio.sleep(1000)
     mount.cluster.calls.clear()
-    return folder
+    return directory
 
 
 async def read(mount, handle, cookie=0):
@@ -67,8 +67,8 @@ async def kept(mount, inode):
 
 async def test_a_first_listing_asks_nothing_when_it_is_opened(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        opened = mount.known_to_answer("opendir", folder)
+        directory = await new_directory(mount)
+        opened = mount.known_to_answer("opendir", directory)
         assert (opened.keep_listing, opened.cache_listing) == (False, True)
         assert len(await read(mount, opened.handle)) == ENTRIES
         assert asked(cluster) == ["ReadDirectory"]
@@ -76,10 +76,10 @@ async def test_a_first_listing_asks_nothing_when_it_is_opened(autojump_clock, cl
 
 async def test_an_unchanged_listing_is_kept_for_one_question(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await listed(mount, folder)
+        directory = await new_directory(mount)
+        await listed(mount, directory)
         asked(cluster)
-        opened = await mount.opendir(folder)
+        opened = await mount.opendir(directory)
         assert opened.keep_listing
         assert asked(cluster) == ["GetAttributes"]
         # The kernel may have lost it all the same.
@@ -91,34 +91,34 @@ async def test_an_unchanged_listing_is_kept_for_one_question(autojump_clock, clu
 
 async def test_the_answer_to_opendir_is_not_believed_for_long(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, 0)
-        await listed(first, folder)
-        opened = await first.opendir(folder)
+        directory = await new_directory(first, 0)
+        await listed(first, directory)
+        opened = await first.opendir(directory)
         assert opened.keep_listing
-        await touch(second, folder, b"more")
+        await touch(second, directory, b"more")
         await trio.sleep(100)
         assert await read(first, opened.handle) == [b"more"]
 
 
 async def test_what_another_mount_changed_is_not_kept(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first)
-        await listed(first, folder)
-        await touch(second, folder, b"more")
+        directory = await new_directory(first)
+        await listed(first, directory)
+        await touch(second, directory, b"more")
         asked(cluster)
-        keeps, names = await listed(first, folder)
+        keeps, names = await listed(first, directory)
         assert not keeps
         assert names[-1] == b"more"
         assert asked(cluster) == ["GetAttributes", "ReadDirectory"]
-        assert await kept(first, folder)
+        assert await kept(first, directory)
 
 
 async def test_what_this_mount_changed_is_not_kept(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await listed(mount, folder)
-        await mount.unlink(folder, b"7")
-        opened = mount.known_to_answer("opendir", folder)
+        directory = await new_directory(mount)
+        await listed(mount, directory)
+        await mount.unlink(directory, b"7")
+        opened = mount.known_to_answer("opendir", directory)
         assert not opened.keep_listing
         assert b"7" not in await read(mount, opened.handle)
 
@@ -126,20 +126,20 @@ async def test_what_this_mount_changed_is_not_kept(autojump_clock, cluster, on):
 async def test_a_change_of_this_mount_while_it_asks(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
-        folder = await new_folder(mount, 60)
+        directory = await new_directory(mount, 60)
         done = []
 
         async def open_it():
-            opened = await mount.opendir(folder)
+            opened = await mount.opendir(directory)
             done.append(opened.keep_listing)
             await mount.releasedir(opened.handle)
 
         async def remove(name):
-            await mount.unlink(folder, name)
+            await mount.unlink(directory, name)
             done.append("removed")
 
         for at in range(60):
-            await listed(mount, folder)
+            await listed(mount, directory)
             done.clear()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(open_it)
@@ -150,17 +150,17 @@ async def test_a_change_of_this_mount_while_it_asks(autojump_clock, cluster, on)
 async def test_a_listing_that_a_change_of_this_mount_overtakes(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
-        folder = await new_folder(mount, 60)
+        directory = await new_directory(mount, 60)
         found = []
 
         async def list_it():
-            found[:] = (await listed(mount, folder))[1]
+            found[:] = (await listed(mount, directory))[1]
 
         for at in range(60):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(list_it)
-                nursery.start_soon(mount.unlink, folder, b"%d" % at)
-            opened = await mount.opendir(folder)
+                nursery.start_soon(mount.unlink, directory, b"%d" % at)
+            opened = await mount.opendir(directory)
             assert not (opened.keep_listing and b"%d" % at in found)
             await mount.releasedir(opened.handle)
 
@@ -168,114 +168,114 @@ async def test_a_listing_that_a_change_of_this_mount_overtakes(autojump_clock, c
 async def test_what_the_client_has_no_more_is_not_kept(autojump_clock, cluster, on):
     """It would not know whether the attributes are trusted."""
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await listed(mount, folder)
-        mount.vfs.listings.forget(folder)
-        assert not mount.known_to_answer("opendir", folder).keep_listing
+        directory = await new_directory(mount)
+        await listed(mount, directory)
+        mount.vfs.listings.forget(directory)
+        assert not mount.known_to_answer("opendir", directory).keep_listing
 
 
 async def test_it_is_not_kept_when_an_entry_is_not_trusted(autojump_clock, cluster, on):
     """A listing renews all attributes at once, and without one each stat would ask by itself."""
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await listed(mount, folder)
-        inode = (await mount.lookup(folder, b"7")).attributes.inode
+        directory = await new_directory(mount)
+        await listed(mount, directory)
+        inode = (await mount.lookup(directory, b"7")).attributes.inode
         await mount.setattr(inode, NewAttributes(mode=0o600), None)  # trusted for seconds now
-        assert await kept(mount, folder)
+        assert await kept(mount, directory)
         await trio.sleep(5)
         asked(cluster)
-        assert not await kept(mount, folder)
+        assert not await kept(mount, directory)
         assert asked(cluster) == ["GetAttributes", "ReadDirectory"]
-        assert await kept(mount, folder)
+        assert await kept(mount, directory)
 
 
 async def test_it_is_not_kept_when_the_kernel_trusts_no_names(autojump_clock, cluster, on):
     """It would look up each: in the client's memory, but a listing is cheaper by far."""
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await listed(mount, folder)
+        directory = await new_directory(mount)
+        await listed(mount, directory)
         await trio.sleep(50)
-        await mount.readdir((await mount.opendir(folder)).handle, 0)
+        await mount.readdir((await mount.opendir(directory)).handle, 0)
         for at in range(ENTRIES):
-            inode = (await mount.lookup(folder, b"%d" % at)).attributes.inode
+            inode = (await mount.lookup(directory, b"%d" % at)).attributes.inode
             mount.vfs.attributes.distrust(inode)
             await mount.getattr(inode, None)
         await trio.sleep(15)
         asked(cluster)
-        assert not await kept(mount, folder)
+        assert not await kept(mount, directory)
         assert asked(cluster) == ["GetAttributes"], "it comes from memory"
 
 
 async def test_of_two_versions_nothing_is_kept(autojump_clock, cluster, on):
     """The kernel puts the end of one behind the start of the other."""
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, PAGES_OF_ENTRIES)
-        slow = (await first.opendir(folder)).handle
+        directory = await new_directory(first, PAGES_OF_ENTRIES)
+        slow = (await first.opendir(directory)).handle
         page = await first.readdir(slow, 0)
-        await second.unlink(folder, b"7")
-        assert b"7" not in (await listed(first, folder))[1]
+        await second.unlink(directory, b"7")
+        assert b"7" not in (await listed(first, directory))[1]
         await read(first, slow, page[-1][0].cookie)
-        assert not await kept(first, folder)
+        assert not await kept(first, directory)
         await first.releasedir(slow)
-        assert not await kept(first, folder), "it is dropped at this open"
-        assert await kept(first, folder)
+        assert not await kept(first, directory), "it is dropped at this open"
+        assert await kept(first, directory)
 
 
 async def test_who_may_not_see_what_another_one_reads_leaves_it_alone(autojump_clock, cluster, on):
     """The kernel may be putting into its listing what was told to the other one before."""
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, PAGES_OF_ENTRIES)
-        slow = (await first.opendir(folder)).handle
+        directory = await new_directory(first, PAGES_OF_ENTRIES)
+        slow = (await first.opendir(directory)).handle
         page = await first.readdir(slow, 0)
-        together = await first.opendir(folder)
+        together = await first.opendir(directory)
         assert together.keep_listing
         assert together.cache_listing, "it is the same version"
-        await second.unlink(folder, b"7")
-        opened = await first.opendir(folder)
+        await second.unlink(directory, b"7")
+        opened = await first.opendir(directory)
         assert (opened.keep_listing, opened.cache_listing) == (True, False)
         assert b"7" not in await read(first, opened.handle)
         await first.releasedir(opened.handle)
         await read(first, slow, page[-1][0].cookie)
         await first.releasedir(slow)
         await first.releasedir(together.handle)
-        opened = await first.opendir(folder)
+        opened = await first.opendir(directory)
         assert (opened.keep_listing, opened.cache_listing) == (False, True)
 
 
 async def test_who_opens_while_a_page_is_on_its_way(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
-        folder = await new_folder(mount, 3)
-        handle = (await mount.opendir(folder)).handle
+        directory = await new_directory(mount, 3)
+        handle = (await mount.opendir(directory)).handle
         for _ in range(2):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(mount.readdir, handle, 0)
                 await trio.testing.wait_all_tasks_blocked()
-                opened = mount.known_to_answer("opendir", folder)
+                opened = mount.known_to_answer("opendir", directory)
                 assert (opened.keep_listing, opened.cache_listing) == (True, False)
-        assert (await mount.opendir(folder)).cache_listing
+        assert (await mount.opendir(directory)).cache_listing
 
 
 async def test_what_is_open_and_not_read_is_in_nobodys_way(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, 3)
-        await first.opendir(folder)
+        directory = await new_directory(first, 3)
+        await first.opendir(directory)
         for at in range(3):
-            assert not await kept(first, folder) or not at
-            assert await kept(first, folder)
-            await touch(second, folder, b"more-%d" % at)
+            assert not await kept(first, directory) or not at
+            assert await kept(first, directory)
+            await touch(second, directory, b"more-%d" % at)
 
 
 async def test_a_listing_that_was_overtaken_by_a_change(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, PAGES_OF_ENTRIES)
-        handle = (await first.opendir(folder)).handle
+        directory = await new_directory(first, PAGES_OF_ENTRIES)
+        handle = (await first.opendir(directory)).handle
         page = await first.readdir(handle, 0)
-        await second.unlink(folder, b"7")
+        await second.unlink(directory, b"7")
         await read(first, handle, page[-1][0].cookie)
         await first.releasedir(handle)
         asked(cluster)
-        keeps, names = await listed(first, folder)
+        keeps, names = await listed(first, directory)
         assert not keeps
         assert b"7" not in names
 
@@ -283,25 +283,25 @@ async def test_a_listing_that_was_overtaken_by_a_change(autojump_clock, cluster,
 async def test_the_start_of_a_listing_is_kept(autojump_clock, cluster, on):
     """Else the kernel would have its end and not its start, and never again a whole one."""
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        handle = (await mount.opendir(folder)).handle
+        directory = await new_directory(mount)
+        handle = (await mount.opendir(directory)).handle
         await mount.readdir(handle, 0)
         await mount.releasedir(handle)
-        assert await kept(mount, folder)
+        assert await kept(mount, directory)
 
 
 async def test_of_what_was_opened_and_not_read_nothing_is_known(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount)
-        await mount.releasedir((await mount.opendir(folder)).handle)
-        assert not mount.known_to_answer("opendir", folder).keep_listing
+        directory = await new_directory(mount)
+        await mount.releasedir((await mount.opendir(directory)).handle)
+        assert not mount.known_to_answer("opendir", directory).keep_listing
 
 
 async def test_a_mode_that_caches_nothing_lets_the_kernel_keep_nothing(autojump_clock, cluster, on):
     async with on("uncached") as mount:
-        folder = await new_folder(mount, 3)
+        directory = await new_directory(mount, 3)
         for _ in range(2):
-            opened = mount.known_to_answer("opendir", folder)
+            opened = mount.known_to_answer("opendir", directory)
             assert (opened.keep_listing, opened.cache_listing) == (False, False)
             await read(mount, opened.handle)
             await mount.releasedir(opened.handle)
@@ -309,11 +309,11 @@ async def test_a_mode_that_caches_nothing_lets_the_kernel_keep_nothing(autojump_
 
 async def test_a_moved_directory_is_below_another_one(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount, 3)
-        inner = (await mount.mkdir(folder, b"inner", 0o755, ME)).attributes.inode
+        directory = await new_directory(mount, 3)
+        inner = (await mount.mkdir(directory, b"inner", 0o755, ME)).attributes.inode
         await touch(mount, inner, b"file")
         await listed(mount, inner)
-        await mount.rename(folder, b"inner", 1, b"inner", 0)
+        await mount.rename(directory, b"inner", 1, b"inner", 0)
         mount.vfs.attributes.distrust(inner)
         await mount.getattr(inner, None)
         assert not await kept(mount, inner), "the kernel keeps .. as well"
@@ -322,47 +322,47 @@ async def test_a_moved_directory_is_below_another_one(autojump_clock, cluster, o
 
 async def test_a_kept_listing_was_read(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = await new_folder(mount, 3)
-        await listed(mount, folder)
+        directory = await new_directory(mount, 3)
+        await listed(mount, directory)
         await trio.sleep(30)
-        mount.vfs.readings.drop(folder)
-        before_ns = (await mount.getattr(folder, None)).attributes.atime_ns
-        await mount.setattr(folder, NewAttributes(atime_ns=0), None)
-        assert (await mount.opendir(folder)).keep_listing
-        assert (await mount.getattr(folder, None)).attributes.atime_ns > before_ns
+        mount.vfs.readings.drop(directory)
+        before_ns = (await mount.getattr(directory, None)).attributes.atime_ns
+        await mount.setattr(directory, NewAttributes(atime_ns=0), None)
+        assert (await mount.opendir(directory)).keep_listing
+        assert (await mount.getattr(directory, None)).attributes.atime_ns > before_ns
 
 
 async def test_who_hears_of_a_foreign_change_tells_the_kernel(autojump_clock, cluster, on):
     """It compares the mtime that it believes with that of its listing, when that is rewound."""
     async with on("nfs", "nfs", **UNREAD) as (first, second):
-        folder = await new_folder(first)
-        await listed(first, folder)
-        await touch(first, folder, b"own")
+        directory = await new_directory(first)
+        await listed(first, directory)
+        await touch(first, directory, b"own")
         assert first.kernel.told == []
-        await touch(second, folder, b"more")
-        await listed(first, folder)
-        assert first.kernel.told == [(folder, True)]
+        await touch(second, directory, b"more")
+        await listed(first, directory)
+        assert first.kernel.told == [(directory, True)]
 
 
 async def test_the_kernel_is_not_told_of_what_it_asks_for(autojump_clock, cluster, on):
     """It does not believe an answer that a notice has overtaken."""
     async with on("nfs", "nfs", **UNREAD) as (first, second):
-        folder = await new_folder(first)
-        await listed(first, folder)
-        await touch(second, folder, b"more")
+        directory = await new_directory(first)
+        await listed(first, directory)
+        await touch(second, directory, b"more")
         await trio.sleep(100)
-        await first.getattr(folder, None)
+        await first.getattr(directory, None)
         assert first.kernel.told == []
 
 
 async def test_an_error_that_tells_of_a_foreign_change(autojump_clock, cluster, on):
     async with on("nfs", "nfs", **UNREAD) as (first, second):
-        folder = await new_folder(first)
-        await listed(first, folder)
-        await second.unlink(folder, b"7")
+        directory = await new_directory(first)
+        await listed(first, directory)
+        await second.unlink(directory, b"7")
         with pytest.raises(TideError):
-            await first.unlink(folder, b"7")
-        assert first.kernel.told == [(folder, True)]
+            await first.unlink(directory, b"7")
+        assert first.kernel.told == [(directory, True)]
 
 
 class KernelListing:
@@ -395,15 +395,15 @@ async def test_what_is_kept_is_right(autojump_clock, cluster, on, seed):
     cluster.weather.slowest_s = 1
     count = Counter()
     async with on("nfs", "nfs") as (first, second):
-        folder = await new_folder(first, 500)
+        directory = await new_directory(first, 500)
         kernel = KernelListing()
         changing = trio.Lock()
 
         async def open_it():
             async with changing:
-                opened = await first.opendir(folder)
+                opened = await first.opendir(directory)
                 if opened.keep_listing and opened.cache_listing:
-                    assert kernel.is_right(await entries_of(second, folder))
+                    assert kernel.is_right(await entries_of(second, directory))
                     count[kernel.end] += 1
             if not opened.keep_listing:
                 await trio.sleep(dice.random())
@@ -430,8 +430,8 @@ async def test_what_is_kept_is_right(autojump_clock, cluster, on, seed):
                 await trio.sleep(dice.random() * 15)
                 async with changing:
                     mount = dice.choice((first, second))
-                    await mount.unlink(folder, b"%d" % at)
-                    await touch(mount, folder, b"new-%d" % at)
+                    await mount.unlink(directory, b"%d" % at)
+                    await touch(mount, directory, b"new-%d" % at)
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):
@@ -440,11 +440,11 @@ async def test_what_is_kept_is_right(autojump_clock, cluster, on, seed):
     assert count.total() > 0
 
 
-async def entries_of(mount, folder):
+async def entries_of(mount, directory):
     """Names and cookies, as the server has them now."""
     found, cookie, end = [], 0, False
     while not end:
-        reply = await mount.meta.call(ReadDirectory(folder, cookie, 1000))
+        reply = await mount.meta.call(ReadDirectory(directory, cookie, 1000))
         found += [(entry.name, entry.cookie) for entry in reply.entries]
         cookie, end = found[-1][1], reply.end
     return found

@@ -44,14 +44,14 @@ async def listed(mount, inode):
 async def test_a_thousand_files_in_a_new_directory_cost_one_trip_each(autojump_clock, cluster, on):
     """The kernel looks a name up before it creates it: in a directory of ours, that is known."""
     async with on("nfs") as mount:
-        folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
         cluster.calls.clear()
         for at in range(1000):
             with pytest.raises(TideError) as caught:
-                mount.known_to_answer("lookup", folder, b"%d" % at)
+                mount.known_to_answer("lookup", directory, b"%d" % at)
             assert caught.value.code is Code.NO_ENTRY
-            inode = await touch(mount, folder, b"%d" % at)
-            known = mount.known_to_answer("lookup", folder, b"%d" % at)
+            inode = await touch(mount, directory, b"%d" % at)
+            known = mount.known_to_answer("lookup", directory, b"%d" % at)
             assert known.attributes.inode == inode
         assert names(cluster) == ["Create"] * 1000
 
@@ -81,17 +81,17 @@ async def test_what_others_did_is_seen_when_the_directory_is_looked_at_again(
     autojump_clock, cluster, on
 ):
     async with on("nfs", "nfs") as (first, second):
-        folder = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
-        await touch(first, folder, b"a")
+        directory = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        await touch(first, directory, b"a")
         await second.lookup(1, b"folder")
-        await touch(second, folder, b"b")
+        await touch(second, directory, b"b")
         with pytest.raises(TideError):
-            first.known_to_answer("lookup", folder, b"b")
+            first.known_to_answer("lookup", directory, b"b")
         await trio.sleep(4)
-        assert (await first.lookup(folder, b"b")).attributes.kind is Kind.FILE
-        await touch(second, folder, b"c")
-        await touch(first, folder, b"d")
-        assert (await first.lookup(folder, b"c")).attributes.kind is Kind.FILE, (
+        assert (await first.lookup(directory, b"b")).attributes.kind is Kind.FILE
+        await touch(second, directory, b"c")
+        await touch(first, directory, b"d")
+        assert (await first.lookup(directory, b"c")).attributes.kind is Kind.FILE, (
             "the version of our own reply told of another's change"
         )
 
@@ -121,18 +121,18 @@ async def test_a_rename_between_two_names_of_one_file_changes_nothing(autojump_c
 
 async def test_rename(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
         one = await touch(mount, 1, b"one")
-        two = await touch(mount, folder, b"two")
-        await mount.rename(1, b"one", folder, b"two", 0)
-        assert mount.known_to_answer("lookup", folder, b"two").attributes.inode == one
+        two = await touch(mount, directory, b"two")
+        await mount.rename(1, b"one", directory, b"two", 0)
+        assert mount.known_to_answer("lookup", directory, b"two").attributes.inode == one
         assert await refused(mount.lookup(1, b"one")) is Code.NO_ENTRY
         assert await refused(mount.open(two, os.O_RDONLY)) is Code.STALE_HANDLE
         three = await touch(mount, 1, b"three")
-        code = await refused(mount.rename(1, b"three", folder, b"two", RenameFlags.NOREPLACE))
+        code = await refused(mount.rename(1, b"three", directory, b"two", RenameFlags.NOREPLACE))
         assert code is Code.EXISTS
-        await mount.rename(1, b"three", folder, b"two", RenameFlags.EXCHANGE)
-        assert (await mount.lookup(folder, b"two")).attributes.inode == three
+        await mount.rename(1, b"three", directory, b"two", RenameFlags.EXCHANGE)
+        assert (await mount.lookup(directory, b"two")).attributes.inode == three
         assert (await mount.lookup(1, b"three")).attributes.inode == one
         assert sorted(await listed(mount, 1)) == [b"folder", b"three"]
 
@@ -177,28 +177,28 @@ async def test_that_a_directory_of_ours_is_not_empty_is_known(autojump_clock, cl
             await mount.unlink(1, b"first")
             await trio.sleep(0.1)
         assert await refused(mount.lookup(1, b"folder")) is Code.NO_ENTRY
-        folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
-        await touch(mount, folder, b"file")
+        directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        await touch(mount, directory, b"file")
         cluster.calls.clear()
         with pytest.raises(TideError) as caught:
             mount.known_to_answer("rmdir", 1, b"folder")
         assert caught.value.code is Code.NOT_EMPTY
-        mount.known_to_answer("unlink", folder, b"file")
+        mount.known_to_answer("unlink", directory, b"file")
         mount.known_to_answer("rmdir", 1, b"folder")
         assert cluster.calls == []
 
 
 async def test_removing(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
-        await touch(mount, folder, b"file")
+        directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        await touch(mount, directory, b"file")
         assert await refused(mount.rmdir(1, b"folder")) is Code.NOT_EMPTY
         assert await refused(mount.unlink(1, b"folder")) is Code.IS_A_DIRECTORY
-        await mount.unlink(folder, b"file")
+        await mount.unlink(directory, b"file")
         await mount.rmdir(1, b"folder")
         assert await refused(mount.lookup(1, b"folder")) is Code.NO_ENTRY
         await trio.sleep(100)
-        assert await refused(mount.getattr(folder, None)) is Code.STALE_HANDLE
+        assert await refused(mount.getattr(directory, None)) is Code.STALE_HANDLE
 
 
 async def test_symbolic_links_and_special_files(autojump_clock, cluster, on):
@@ -217,11 +217,11 @@ async def test_symbolic_links_and_special_files(autojump_clock, cluster, on):
 
 async def test_listing_in_pages(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
         wanted = [b"%d" % at for at in range(2500)]
         for name in wanted:
-            await touch(mount, folder, name)
-        handle = (await mount.opendir(folder)).handle
+            await touch(mount, directory, name)
+        handle = (await mount.opendir(directory)).handle
         cluster.calls.clear()
         found, cookie = [], 0
         while page := await mount.readdir(handle, cookie):
@@ -317,7 +317,7 @@ async def test_statfs_and_fsyncdir(autojump_clock, cluster, on):
 
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
-async def test_who_changes_nothing_is_told_once_how_much_room_there_is(
+async def test_who_changes_nothing_is_told_once_how_much_space_there_is(
     autojump_clock, cluster, on, mode
 ):
     async with on(mode) as mount:
@@ -356,18 +356,18 @@ async def test_who_sees_one_change_of_another_mount_sees_all_before_it(autojump_
 
 async def test_a_directory_that_nobody_changed_is_listed_from_memory(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        folder = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        directory = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
         for at in range(300):
-            await touch(first, folder, b"%d" % at)
-        whole = await listed(first, folder)
+            await touch(first, directory, b"%d" % at)
+        whole = await listed(first, directory)
         cluster.calls.clear()
-        assert await listed(first, folder) == whole
+        assert await listed(first, directory) == whole
         assert names(cluster) == ["GetAttributes"]
-        await touch(second, folder, b"more")
-        assert await listed(first, folder) == [*whole, b"more"]
+        await touch(second, directory, b"more")
+        assert await listed(first, directory) == [*whole, b"more"]
         await trio.sleep(120)
         cluster.calls.clear()
-        await listed(first, folder)
+        await listed(first, directory)
         assert "ReadDirectory" in names(cluster), "it renews all attributes at once"
 
 
@@ -376,21 +376,21 @@ async def test_a_directory_that_is_removed_elsewhere_while_it_is_open(
     autojump_clock, cluster, on, mode
 ):
     async with on(mode, "nfs") as (first, second):
-        folder = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
-        await first.getattr(folder, None)
-        handle = (await first.opendir(folder)).handle
+        directory = (await first.mkdir(1, b"folder", 0o755, ME)).attributes.inode
+        await first.getattr(directory, None)
+        handle = (await first.opendir(directory)).handle
         await trio.sleep(100)
         await second.rmdir(1, b"folder")
-        known = await first.getattr(folder, None)
+        known = await first.getattr(directory, None)
         assert known.attributes.kind is Kind.DIRECTORY
         assert known.attributes.links == 0
         assert known.attributes_trust_ms == 0
         assert await first.readdir(handle, 0) == []
         first.vfs.releasedir(handle)
-        if MODES[mode].promises:  # who asks has got there by a name that was right
-            assert (await first.getattr(folder, None)).attributes.links == 0
+        if MODES[mode].leases:  # who asks has got there by a name that was right
+            assert (await first.getattr(directory, None)).attributes.links == 0
         else:  # the kernel is to look the name up again
-            assert await refused(first.getattr(folder, None)) is Code.STALE_HANDLE
+            assert await refused(first.getattr(directory, None)) is Code.STALE_HANDLE
         believed = MODES[mode].entries.ground is Ground.UNTIL  # then it may have a new one
         expected = Code.STALE_HANDLE if believed else Code.NO_ENTRY
-        assert await refused(first.lookup(folder, b"name")) is expected
+        assert await refused(first.lookup(directory, b"name")) is expected

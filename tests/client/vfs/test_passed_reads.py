@@ -8,7 +8,7 @@ from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.limits import KIB
 
-from .test_kernel_promises import Promised
+from .test_kernel_leases import Leased
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1
@@ -19,7 +19,7 @@ CONTENT = b"".join(bytes([number]) * PIECE for number in range(1, 9))
 @pytest.fixture
 async def mount(autojump_clock, cluster, on):
     async with on("strict") as mount:
-        mount.kernel.promises = Promised(cluster.calls)
+        mount.kernel.leases = Leased(cluster.calls)
         yield mount
 
 

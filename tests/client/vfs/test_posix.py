@@ -80,9 +80,9 @@ async def test_that_there_is_no_access_list_costs_no_question(autojump_clock, cl
 
 async def test_access_lists_are_inherited_and_believed(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        folder = (await mount.mkdir(1, b"dir", 0o777, ME)).attributes.inode
-        await mount.setxattr(folder, acl.DEFAULT, LIST, 0)
-        made, handle = await make(mount, parent=folder)
+        directory = (await mount.mkdir(1, b"dir", 0o777, ME)).attributes.inode
+        await mount.setxattr(directory, acl.DEFAULT, LIST, 0)
+        made, handle = await make(mount, parent=directory)
         await mount.release(handle)
         assert made.mode == 0o640, "by the list, not by the umask"
         found = acl.decode(await mount.getxattr(made.inode, acl.ACCESS))

@@ -34,7 +34,7 @@ def allow(cluster, size_bytes):
 
 
 @pytest.mark.parametrize("small", [0, 5_000], ids=["new", "grown from its inode"])
-async def test_what_there_is_room_for_stays(autojump_clock, cluster, on, small):
+async def test_what_there_is_space_for_stays(autojump_clock, cluster, on, small):
     content = bytes(range(251)) * (6 * MIB // 251)
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)

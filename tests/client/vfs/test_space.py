@@ -11,7 +11,7 @@ from tidefs.tests.client.locks.test_manager import ME
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
 @pytest.mark.parametrize("asked_before", [False, True])
-async def test_room_that_is_given_back_soon_after_a_change_is_seen(
+async def test_space_that_is_given_back_soon_after_a_change_is_seen(
     autojump_clock, cluster, on, mode, asked_before
 ):
     """The last close is told a moment after an unlink, and only then the room is free."""

@@ -4,7 +4,7 @@ from tidefs.client.vfs.interface import Caller
 from tidefs.client.vfs.tree_walks import AHEAD_MAX
 from tidefs.fs.attributes import Kind
 
-from .test_promises import names
+from .test_leases import names
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1

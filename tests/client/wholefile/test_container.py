@@ -165,7 +165,7 @@ async def test_the_least_recently_used_go_first(disk):
 
 
 async def test_no_more_than_so_many_stay(disk):
-    disk.make_folder("c")
+    disk.make_directory("c")
     containers = Containers(disk, 10 * MIB, count_max=3)
     found = [await fetched(containers, inode, b"small") for inode in range(1, 6)]
     for container in found:
@@ -288,7 +288,7 @@ async def test_whatever_a_crash_leaves_is_right_or_gone(crashing):
                 again.leave(found)
 
 
-async def test_another_clusters_folder_is_begun_anew(disk):
+async def test_another_clusters_directory_is_begun_anew(disk):
     containers = await opened(disk)
     await fetched(containers, 7, b"ours")
     theirs = await opened(disk, cluster="theirs")
@@ -297,7 +297,7 @@ async def test_another_clusters_folder_is_begun_anew(disk):
     assert disk.names("c") == []
 
 
-async def test_what_is_safe_stays_beside_a_folder_begun_anew(disk, caplog):
+async def test_what_is_safe_stays_beside_a_directory_begun_anew(disk, caplog):
     containers = await opened(disk)
     container = await fetched(containers, 7, b"ours")
     container.write(0, b"O", NOW)
@@ -308,7 +308,7 @@ async def test_what_is_safe_stays_beside_a_folder_begun_anew(disk, caplog):
     assert disk.names("aside") == ["inode-7.1"]
 
 
-async def test_a_damaged_folder_is_begun_anew(disk):
+async def test_a_damaged_directory_is_begun_anew(disk):
     containers = await opened(disk)
     await fetched(containers, 7, b"ours")
     file = disk.open("identity")

@@ -63,10 +63,10 @@ def contents(cluster, directory=ROOT):
 async def change_everything(mount, large=LARGE):
     """One change of each kind. The inodes that were made."""
     old = (await mount.lookup(ROOT, b"old")).attributes.inode
-    folder = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
-    small = await mount.write_file(folder, b"small", b"small")
-    large = await mount.write_file(folder, b"large", large)
-    await mount.symlink(folder, b"arrow", b"small", ME)
+    directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+    small = await mount.write_file(directory, b"small", b"small")
+    large = await mount.write_file(directory, b"large", large)
+    await mount.symlink(directory, b"arrow", b"small", ME)
     await mount.link(small, ROOT, b"linked")
     await mount.rename(ROOT, b"old", ROOT, b"moved", 0)
     await mount.setattr(old, NewAttributes(mode=0o600), None)
@@ -78,20 +78,20 @@ async def change_everything(mount, large=LARGE):
     empty = await mount.mkdir(ROOT, b"empty", 0o755, ME)
     await mount.rmdir(ROOT, b"empty")
     await mount.write_file(ROOT, b"temporary", b"1")
-    await mount.rename(ROOT, b"temporary", folder, b"small2", 0)
-    assert empty.attributes.inode != folder
-    return folder, small, large
+    await mount.rename(ROOT, b"temporary", directory, b"small2", 0)
+    assert empty.attributes.inode != directory
+    return directory, small, large
 
 
 def expected(large=LARGE, **more):
-    folder = {b"small": b"small", b"large": large, b"arrow": b"small", b"small2": b"1"}
-    folder |= {name.encode(): content for name, content in more.items()}
-    return {b"folder": folder, b"linked": b"small", b"moved": b"new bytes"}
+    directory = {b"small": b"small", b"large": large, b"arrow": b"small", b"small2": b"1"}
+    directory |= {name.encode(): content for name, content in more.items()}
+    return {b"folder": directory, b"linked": b"small", b"moved": b"new bytes"}
 
 
-async def check_here(mount, folder, small, large, content=LARGE):
-    assert (await mount.lookup(ROOT, b"folder")).attributes.inode == folder
-    assert (await mount.lookup(folder, b"small")).attributes.inode == small
+async def check_here(mount, directory, small, large, content=LARGE):
+    assert (await mount.lookup(ROOT, b"folder")).attributes.inode == directory
+    assert (await mount.lookup(directory, b"small")).attributes.inode == small
     assert await mount.read_file(small) == b"small"
     assert await mount.read_file(large) == content
     moved = (await mount.lookup(ROOT, b"moved")).attributes
@@ -222,8 +222,8 @@ async def test_a_weak_link_takes_over_too(autojump_clock, cluster):
 
 
 async def check_names(mount, made):
-    folder, small, _ = made
-    assert (await mount.lookup(folder, b"small")).attributes.inode == small
+    directory, small, _ = made
+    assert (await mount.lookup(directory, b"small")).attributes.inode == small
     with suppress(TideError):
         await mount.lookup(ROOT, b"gone")
         raise AssertionError("it was removed")
@@ -233,15 +233,15 @@ async def test_new_inodes_keep_their_numbers(autojump_clock, cluster):
     """Also after the servers have given them others, and when the link goes once more."""
     async with writing_back(cluster) as mount:
         mount.wire.go(silent=True)
-        folder, small, large = await change_everything(mount)
+        directory, small, large = await change_everything(mount)
         await mount.reaches(State.DISCONNECTED)
         for number in range(3):
             await mount.come_back()
             await has_alone(mount)
-            await mount.write_file(folder, b"more%d" % number, b"more")
+            await mount.write_file(directory, b"more%d" % number, b"more")
             await mount.setattr(small, NewAttributes(mode=0o640 + number), None)
             await mount.leave()
-            await check_here(mount, folder, small, large)
+            await check_here(mount, directory, small, large)
         await mount.come_back()
         found = contents(cluster)[b"folder"]
         assert all(found[b"more%d" % number] == b"more" for number in range(3))
@@ -253,13 +253,13 @@ async def test_new_inodes_keep_their_numbers(autojump_clock, cluster):
 async def test_what_others_did_before_is_no_surprise(autojump_clock, cluster, caplog):
     """This machine has not listed the directories since, but it has them alone."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
-        folder = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
-        for parent, name in ((ROOT, b"again"), (folder, b"in it")):
+        directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        for parent, name in ((ROOT, b"again"), (directory, b"in it")):
             await mount.write_file(parent, name, b"old")
         await mount.leave()
         await mount.come_back()
         await other.unlink(ROOT, b"again")
-        await other.unlink(folder, b"in it")
+        await other.unlink(directory, b"in it")
         theirs = await other.write_file(ROOT, b"theirs", b"theirs")
         await trio.sleep(CLAIM_AGAIN_MS / 1000)
         await has_alone(mount)

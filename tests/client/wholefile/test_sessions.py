@@ -75,7 +75,7 @@ async def test_a_close_publishes_all_at_once(autojump_clock, cluster, on):
         await first.release(handle)
 
 
-async def test_what_was_synced_is_published_when_there_is_room(autojump_clock, cluster, on):
+async def test_what_was_synced_is_published_when_there_is_space(autojump_clock, cluster, on):
     """close(2) tells that the disk is full. Nothing that fsync(2) has promised is lost."""
     full = TideError(Code.NO_SPACE, "the disk of the metaserver")
     async with on("afs", "afs", write_back=False) as (first, second):

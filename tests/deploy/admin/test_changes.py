@@ -117,9 +117,9 @@ def test_directories_that_change_places_meanwhile_lead_in_no_circle(version, ask
 
 def test_a_snapshot_that_is_removed_meanwhile_gives_no_short_list():
     cluster = Cluster()
-    folder = cluster.directory(b"folder")
+    directory = cluster.directory(b"folder")
     since = snapshot(cluster, b"since")
-    cluster.file(b"new", folder)
+    cluster.file(b"new", directory)
     until = snapshot(cluster, b"until")
 
     def remove(request):

@@ -7,16 +7,16 @@ from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.access import _user
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 
 
 @pytest.fixture
-def folder(tmp_path):
+def directory(tmp_path):
     """That of a cluster with ports."""
-    folder = make_folder(tmp_path / "cluster")
-    open_or_create(folder, EMBEDDED._replace(tcp=True))
-    return folder
+    directory = make_directory(tmp_path / "cluster")
+    open_or_create(directory, EMBEDDED._replace(tcp=True))
+    return directory
 
 
 def run(*words, code=Exit.OK):
@@ -26,26 +26,26 @@ def run(*words, code=Exit.OK):
     return done.output
 
 
-def test_a_machine_is_let_in_for_some_time_and_removed(folder):
-    assert "everybody who can reach the ports" in run("list", folder)
-    assert "close them first" in run("add", folder, "laptop", code=Exit.WRONG)
-    assert "--address HOST" in run("enable", folder)
-    said = run("enable", folder, "--address", "127.0.0.5")
-    assert f"tidefs access add {folder} NAME" in said
-    assert "already" in run("enable", folder)
-    file = read(folder)
+def test_a_machine_is_let_in_for_some_time_and_removed(directory):
+    assert "everybody who can reach the ports" in run("list", directory)
+    assert "close them first" in run("add", directory, "laptop", code=Exit.WRONG)
+    assert "--address HOST" in run("enable", directory)
+    said = run("enable", directory, "--address", "127.0.0.5")
+    assert f"tidefs access add {directory} NAME" in said
+    assert "already" in run("enable", directory)
+    file = read(directory)
     assert (file.version, file.secured, file.address) == (3, True, "127.0.0.5")
-    assert not (folder / "access" / "authority.key").stat().st_mode & 0o077
+    assert not (directory / "access" / "authority.key").stat().st_mode & 0o077
 
-    assert "no other machine" in run("list", folder)
-    said = run("add", folder, "laptop", "--for", "30d")
+    assert "no other machine" in run("list", directory)
+    said = run("add", directory, "laptop", "--for", "30d")
     port = file.members[0].port
     assert re.search(rf"tidefs mount [a-z2-7]{{40}}@127\.0\.0\.5:{port} MOUNTPOINT", said)
-    run("add", folder, "office")
-    assert re.search(r"laptop +has not used its token; until 20\d\d-", run("list", folder))
-    assert "until it is removed" in run("list", folder)
-    assert "1 machine has no access any more" in run("remove", folder, "laptop")
-    said = run("remove", folder, "laptop", code=Exit.WRONG)
+    run("add", directory, "office")
+    assert re.search(r"laptop +has not used its token; until 20\d\d-", run("list", directory))
+    assert "until it is removed" in run("list", directory)
+    assert "1 machine has no access any more" in run("remove", directory, "laptop")
+    said = run("remove", directory, "laptop", code=Exit.WRONG)
     assert "laptop: no such machine; there are: office" in said
 
 
@@ -57,29 +57,29 @@ def test_a_machine_is_let_in_for_some_time_and_removed(folder):
         (["laptop", "--for", "0d"], Exit.USAGE, "such as 12h or 30d"),
     ],
 )
-def test_what_cannot_be_is_refused_in_words(folder, words, code, said):
-    run("enable", folder)
-    assert said in run("add", folder, *words, code=code)
-    assert "no other machine" in run("list", folder)
+def test_what_cannot_be_is_refused_in_words(directory, words, code, said):
+    run("enable", directory)
+    assert said in run("add", directory, *words, code=code)
+    assert "no other machine" in run("list", directory)
 
 
 def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
-    folder = make_folder(tmp_path / "cluster")
-    open_or_create(folder, EMBEDDED)
-    run("enable", folder)
-    assert "has no ports" in run("add", folder, "laptop", code=Exit.WRONG)
-    assert "no other machine" in run("list", folder)
+    directory = make_directory(tmp_path / "cluster")
+    open_or_create(directory, EMBEDDED)
+    run("enable", directory)
+    assert "has no ports" in run("add", directory, "laptop", code=Exit.WRONG)
+    assert "no other machine" in run("list", directory)
 
 
 def test_there_must_be_a_cluster(tmp_path):
     assert "there is no cluster" in run("list", tmp_path, code=Exit.FOREIGN)
 
 
-def test_a_user_without_an_account_is_given_by_number(folder):
-    run("enable", folder, "--address", "127.0.0.1")
-    assert "only group is 1234567" in run("add", folder, "laptop", "--user", "1234567")
-    assert "as user 1234567" in run("list", folder)
+def test_a_user_without_an_account_is_given_by_number(directory):
+    run("enable", directory, "--address", "127.0.0.1")
+    assert "only group is 1234567" in run("add", directory, "laptop", "--user", "1234567")
+    assert "as user 1234567" in run("list", directory)
     assert _user("1234567:9,7") == (1234567, [7, 9])
     assert _user("0") == _user("root")
     for wrong in ("4294967295", "-1", "5:", "5:4294967295", "no-such-user", ""):
-        run("add", folder, "laptop", "--user", wrong, code=Exit.USAGE)
+        run("add", directory, "laptop", "--user", wrong, code=Exit.USAGE)

@@ -22,7 +22,7 @@ def run(*words, code=Exit.OK):
 
 
 def listed(cluster):
-    return json.loads(run("list", cluster.folder, "--json"))["clients"]
+    return json.loads(run("list", cluster.directory, "--json"))["clients"]
 
 
 def is_free(path):
@@ -52,7 +52,7 @@ def closes(file):
 )
 def test_an_evicted_mount_loses_its_lock_reports_it_and_comes_back(make_cluster, mode):
     cluster = make_cluster().start(session_lease="1h")
-    assert run("list", cluster.folder) == "no clients\n"
+    assert run("list", cluster.directory) == "no clients\n"
     ann, bob = cluster.mount("ann", "--mode", mode), cluster.mount("bob")
     (ann / "file").write_bytes(b"old" * 20_000)
     file = os.open(ann / "file", os.O_RDWR)
@@ -64,9 +64,9 @@ def test_an_evicted_mount_loses_its_lock_reports_it_and_comes_back(make_cluster,
         assert (holder["host"], holder["state"]) == (os.uname().nodename, "connected")
         os.write(file, b"unsynced")
         os.write(unlocked, b"new" * 20_000)
-        assert "--yes" in run("evict", cluster.folder, holder["session"], code=Exit.USAGE)
-        run("evict", cluster.folder, "nobody", "--yes", code=Exit.WRONG)
-        assert "access remove" in run("evict", cluster.folder, holder["session"], "--yes")
+        assert "--yes" in run("evict", cluster.directory, holder["session"], code=Exit.USAGE)
+        run("evict", cluster.directory, "nobody", "--yes", code=Exit.WRONG)
+        assert "access remove" in run("evict", cluster.directory, holder["session"], "--yes")
         assert is_free(bob / "file")
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):  # noqa: PT012
             os.write(file, b"late")
@@ -78,7 +78,7 @@ def test_an_evicted_mount_loses_its_lock_reports_it_and_comes_back(make_cluster,
         wait_until(lambda: (bob / "unlocked").exists() and (bob / "unlocked").stat().st_size)
         assert (bob / "unlocked").read_bytes() == b"new" * 20_000
     assert b"late" not in (bob / "file").read_bytes()
-    [log] = (cluster.folder / "mounts").glob("*ann.log")
+    [log] = (cluster.directory / "mounts").glob("*ann.log")
     assert "evicted by an administrator" in log.read_text()
     (ann / "new").write_text("back")
     wait_until((bob / "new").exists)
@@ -92,7 +92,7 @@ def test_the_eviction_of_a_frozen_mount_waits_for_its_lease(make_cluster):
     [client] = listed(cluster)
     os.kill(client["pid"], signal.SIGSTOP)
     try:
-        assert "evicted session" in run("evict", cluster.folder, client["host"], "--yes")
+        assert "evicted session" in run("evict", cluster.directory, client["host"], "--yes")
         assert listed(cluster) == []
     finally:
         os.kill(client["pid"], signal.SIGCONT)

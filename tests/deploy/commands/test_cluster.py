@@ -15,7 +15,7 @@ from tidefs.deploy.admin.rpc_client import Way, run_with_client
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
@@ -217,7 +217,7 @@ def test_whose_address_is_anothers_now_is_down(group_of):
 def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeypatch):
     """What an interrupted addition left is removed without asking the group for anything."""
     group = group_of(1)
-    cluster, _ = open_or_create(make_folder(tmp_path / "tide"), EMBEDDED)
+    cluster, _ = open_or_create(make_directory(tmp_path / "tide"), EMBEDDED)
     new = member_slots.add_members(cluster, 2)
     (first,) = [one for one in cluster.file.of("metaserver") if not one.joining]
     group.members[0].server = first.server
@@ -227,11 +227,11 @@ def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeyp
         target, "observer_of", lambda cluster, client: GroupObserver(client, observer, [])
     )
     monkeypatch.setattr(target, "way_to", lambda cluster: Way(CLUSTER))
-    words = ["cluster", "remove", str(cluster.folder), *(one.name for one in new)]
+    words = ["cluster", "remove", str(cluster.directory), *(one.name for one in new)]
     result = CliRunner().invoke(tidefs, words)
     assert result.exit_code == 0, result.output
     assert not group.members[0].asked
-    assert [one.name for one in read(cluster.folder).of("metaserver")] == ["meta-1"]
+    assert [one.name for one in read(cluster.directory).of("metaserver")] == ["meta-1"]
 
 
 class TestVerify:

@@ -93,16 +93,16 @@ def group(stage):
 
 
 def listed(tidefs_command, cluster, *arguments):
-    done = tidefs_command("locks", cluster.folder, *arguments, "--json")
+    done = tidefs_command("locks", cluster.directory, *arguments, "--json")
     return json.loads(done.stdout)["locks"]
 
 
 async def set_up(one, two):
     """Locks of both sessions on three files, of which one has two names and one has none."""
-    folder = await one.directory(await one.directory(1, b"a"), "\xfcber".encode())
+    directory = await one.directory(await one.directory(1, b"a"), "\xfcber".encode())
     many = await one.directory(1, b"many")
     await one.files(many, [b"%d" % number for number in range(NAMES_LOOKED_AT_MAX + 1)])
-    shared = await one.file(folder, b"shared")
+    shared = await one.file(directory, b"shared")
     await one.do(Link(shared, 1, b"other name"))
     last = await one.file(many, b"last")
     unnamed = await one.file(1, b"unnamed")
@@ -117,7 +117,7 @@ async def set_up(one, two):
 
 def test_all_locks_and_those_of_one_file(group, tidefs_command):
     assert listed(tidefs_command, group) == []
-    assert tidefs_command("locks", group.folder).stdout == "no locks\n"
+    assert tidefs_command("locks", group.directory).stdout == "no locks\n"
     unnamed = group.run(set_up)
 
     locks = listed(tidefs_command, group)
@@ -140,7 +140,7 @@ def test_all_locks_and_those_of_one_file(group, tidefs_command):
         {**lock, "paths": ["/other name"]} for lock in locks[:2]
     ]
 
-    lines = tidefs_command("locks", group.folder).stdout.splitlines()
+    lines = tidefs_command("locks", group.directory).stdout.splitlines()
     assert len(lines) == 6
     assert "/a/\xfcber/shared = /other name" in lines[1]
     assert "10-19" in lines[1]

@@ -20,17 +20,17 @@ class Cluster:
 
     def __init__(self, machine):
         self.machine = machine
-        self.folder = machine.folder / "cluster"
-        self.point = machine.folder / "mnt"
+        self.directory = machine.directory / "cluster"
+        self.point = machine.directory / "mnt"
         machine.root("install", "-d", "-o", USER.pw_uid, self.point)
         machine.tidefs("install-helpers", by=machine.root)
         shape = ["--chunkservers", 1, "--replicas", 1]
-        machine.tidefs("up", self.folder, *shape, by=machine.root)
+        machine.tidefs("up", self.directory, *shape, by=machine.root)
         addresses = self.status()["servers"][0]["addresses"]
         self.address = next(one[4:] for one in addresses if one.startswith("tcp:"))
 
     def status(self):
-        done = self.machine.tidefs("status", self.folder, "--json", by=self.machine.root)
+        done = self.machine.tidefs("status", self.directory, "--json", by=self.machine.root)
         return json.loads(done.stdout)
 
     def mount(self, *words, check=True):
@@ -65,7 +65,7 @@ def cluster(made):
 def test_a_line_of_fstab(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(
-        f"{cluster.folder} {point} tidefs noauto,_netdev,nofail,x-systemd.automount,noatime 0 0"
+        f"{cluster.directory} {point} tidefs noauto,_netdev,nofail,x-systemd.automount,noatime 0 0"
     )
     assert machine.root("mount", point).stdout == ""
     assert "noatime" in cluster.line()
@@ -114,11 +114,11 @@ def test_a_user_whom_fstab_lets_mount(cluster):
 @pytest.mark.full
 def test_what_a_crashed_client_left_is_replaced(cluster):
     machine, point = cluster.machine, cluster.point
-    cluster.mount(cluster.folder, point)
+    cluster.mount(cluster.directory, point)
     (mount,) = cluster.status()["mounts"]
     machine.kill(mount["pid"])
     assert machine.root("ls", point, check=False).returncode
-    cluster.mount(cluster.folder, point)
+    cluster.mount(cluster.directory, point)
     machine.root("ls", point)
     machine.root("umount", point)
 
@@ -129,9 +129,9 @@ def test_what_a_crashed_client_left_is_replaced(cluster):
 def test_mounting_while_it_is_unmounted(cluster):
     """An umount(8) that takes its time has not done anything yet when mount(8) looks."""
     machine, point = cluster.machine, cluster.point
-    cluster.mount(cluster.folder, point)
+    cluster.mount(cluster.directory, point)
     slow = f"(exec -a umount sh -c 'sleep 4; umount $0' {point})"
-    machine.root("bash", "-c", f"{slow} & mount -t tidefs {cluster.folder} {point} && wait")
+    machine.root("bash", "-c", f"{slow} & mount -t tidefs {cluster.directory} {point} && wait")
     assert cluster.line()
     machine.root("ls", point)
 
@@ -141,8 +141,8 @@ def test_mounting_while_it_is_unmounted(cluster):
 @pytest.mark.full
 def test_unmounting_what_is_also_mounted_elsewhere(cluster):
     machine, point = cluster.machine, cluster.point
-    other = machine.folder / "other"
-    cluster.mount(cluster.folder, point)
+    other = machine.directory / "other"
+    cluster.mount(cluster.directory, point)
     machine.root("mkdir", other)
     machine.root("mount", "--bind", point, other)
     said = machine.tidefs("umount", point, by=machine.root).stderr
@@ -158,7 +158,7 @@ def test_unmounting_what_is_also_mounted_elsewhere(cluster):
 @pytest.mark.full
 def test_words_for_the_kernel(cluster):
     words = "nosymfollow,context=system_u:object_r:tmp_t:s0"
-    cluster.mount(cluster.folder, cluster.point, "-o", words)
+    cluster.mount(cluster.directory, cluster.point, "-o", words)
     assert "nosymfollow" in cluster.line()
 
 
@@ -177,8 +177,8 @@ def test_the_exit_codes_of_mount(cluster):
     fails(1, "no such option", address, point, "-o", "frobnicate")
     fails(1, "mode=uncached", address, point, "-o", "sync")
     fails(1, "not mounted", address, point, "-o", "remount,ro")
-    fails(32, "mkdir", address, machine.folder / "missing")
-    fails(32, "create one with `tidefs up", machine.folder / "none", point)
+    fails(32, "mkdir", address, machine.directory / "missing")
+    fails(32, "create one with `tidefs up", machine.directory / "none", point)
     cluster.mount("-f", address, point)
     assert not cluster.line(), "-f: nothing is mounted"
     fails(1, "no such option", "-f", address, point, "-o", "frobnicate")
@@ -187,7 +187,7 @@ def test_the_exit_codes_of_mount(cluster):
     assert machine.root(helper, address, point, "-N", "1", check=False).returncode == 1
 
     cluster.mount("-s", address, point, "-o", "frobnicate,_netdev")
-    done = cluster.mount(cluster.folder, point, check=False)
+    done = cluster.mount(cluster.directory, point, check=False)
     assert done.returncode == 32
     assert "tidefs umount" in done.stderr
     busy = f"cd {point}; umount {point}"

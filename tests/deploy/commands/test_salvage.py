@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.client.wholefile.cache_dir import cache_folder
+from tidefs.client.wholefile.cache_dir import cache_directory
 from tidefs.deploy.admin.cache_export import Export
 from tidefs.deploy.admin.export_directory import ExportDirectory
 from tidefs.deploy.cli import tidefs
@@ -22,10 +22,10 @@ LATIN = os.fsdecode(b"-caf\xe9\n")
 SPARSE_BYTES = 16 << 20
 
 
-async def work(folder):
+async def work(directory):
     async with trio.open_nursery() as nursery:
         anna = Laptop(FakeCluster(), "anna", nursery)
-        anna.disk = RealDisk(folder)
+        anna.disk = RealDisk(directory)
         await anna.start()
         await anna.mkdir("/d")
         for name in ("edited", "same", "removed", "moved", "open"):
@@ -60,18 +60,18 @@ FILES = {
 
 @pytest.fixture
 def cache(tmp_path):
-    with cache_folder(str(tmp_path / "elsewhere"), POINT, works_alone=True) as folder:
-        trio.run(work, folder)
-    return Path(folder)
+    with cache_directory(str(tmp_path / "elsewhere"), POINT, works_alone=True) as directory:
+        trio.run(work, directory)
+    return Path(directory)
 
 
 def salvage(*words):
     return CliRunner().invoke(tidefs, ["salvage", *map(str, words)], catch_exceptions=False)
 
 
-def files_in(folder):
-    found = (path for path in folder.rglob("*") if path.is_file())
-    return {str(path.relative_to(folder)): path.read_bytes() for path in found}
+def files_in(directory):
+    found = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in found}
 
 
 def test_unsent_files_are_found_and_exported_and_the_cache_stays(cache, tmp_path):

@@ -13,7 +13,7 @@ from tidefs.client.mount import point as point_module
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
-from tidefs.deploy.semantics.mounts import FOLDER_PREFIX
+from tidefs.deploy.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.tests.conftest import TIDEFS
 
 pytestmark = pytest.mark.timeout(400)
@@ -36,15 +36,17 @@ def refused(exit_code, *arguments):
 
 @pytest.fixture
 def nothing_is_left(tmp_path, monkeypatch):
-    """Mount points are made below a folder of the test; a check that all is taken away."""
+    """Mount points are made below a directory of the test; a check that all is taken away."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
     def check(cluster):
         assert not [
-            mount for mount in mounts() if mount.point.startswith(f"{tmp_path}/{FOLDER_PREFIX}")
+            mount for mount in mounts() if mount.point.startswith(f"{tmp_path}/{DIRECTORY_PREFIX}")
         ]
-        assert not list(tmp_path.glob(f"{FOLDER_PREFIX}*"))
-        assert not [one for one in live_refs(cluster.folder) if FOLDER_PREFIX in one.mount_point]
+        assert not list(tmp_path.glob(f"{DIRECTORY_PREFIX}*"))
+        assert not [
+            one for one in live_refs(cluster.directory) if DIRECTORY_PREFIX in one.mount_point
+        ]
         point = cluster.mount("look")
         assert os.listdir(point) == []
         cluster.umount(point)
@@ -55,14 +57,14 @@ def nothing_is_left(tmp_path, monkeypatch):
 @pytest.mark.mount
 def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
     cluster = make_cluster()
-    report = cluster.folder.parent / "report.html"
+    report = cluster.directory.parent / "report.html"
     chosen = [*only(*QUICK, "create-seen"), "--modes", "nfs,uncached", "--rounds", "1"]
     found = {}
 
     def typical():
         """With steps that follow each other as fast as they can; all else always holds."""
         done = tidefs_command(
-            "semantics", cluster.folder, *chosen, "--json", "--report", report, check=False
+            "semantics", cluster.directory, *chosen, "--json", "--report", report, check=False
         )
         assert done.returncode == 0, done.stdout + done.stderr
         found.update(
@@ -85,7 +87,7 @@ def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
     wait_until(typical)
     text = report.read_text()
     assert text.count("<svg") == len(found)
-    assert str(cluster.folder) in text
+    assert str(cluster.directory) in text
     nothing_is_left(cluster)
 
 
@@ -95,7 +97,7 @@ def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_comma
     cluster = make_cluster()
     done = tidefs_command(
         "semantics",
-        cluster.folder,
+        cluster.directory,
         *only("already-open", "store-buffering"),
         *("--modes", "nfs", "--rounds", "3", "--as-if", "strict"),
         check=False,
@@ -111,10 +113,10 @@ def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_comma
 def test_a_mount_is_cut_off(make_cluster, tidefs_command, nothing_is_left):
     """Only one of the modes can be tried, and the page says so."""
     cluster = make_cluster()
-    report = cluster.folder.parent / "report.html"
+    report = cluster.directory.parent / "report.html"
     done = tidefs_command(
         "semantics",
-        cluster.folder,
+        cluster.directory,
         *only("own-write", "cut-off-both-write", "slow-link"),
         *("--modes", "uncached,coda", "--rounds", "1", "--json", "--report", report),
     )
@@ -133,7 +135,7 @@ def test_the_leader_dies(stage, tidefs_command, make_cluster, nothing_is_left):
     cluster = make_cluster(metaservers=3)
     chosen = ["--modes", "nfs", "--rounds", "2", "--steps", "--kill-leader"]
     before = cluster.pids("metaserver")
-    done = tidefs_command("semantics", cluster.folder, *only("leader-dies"), *chosen)
+    done = tidefs_command("semantics", cluster.directory, *only("leader-dies"), *chosen)
     assert "the leader is killed" in done.stdout
     count = re.search(r"the leader was killed (\d+) times", done.stderr)
     assert count, done.stderr
@@ -154,7 +156,7 @@ def test_the_leader_dies(stage, tidefs_command, make_cluster, nothing_is_left):
 def test_interrupted(lines, number, make_cluster, nothing_is_left):
     cluster = make_cluster()
     chosen = [*only("own-write", "iriw"), "--modes", "uncached,strict"]
-    words = ["semantics", str(cluster.folder), "--rounds", "300", *chosen]
+    words = ["semantics", str(cluster.directory), "--rounds", "300", *chosen]
     with subprocess.Popen(
         [*TIDEFS, *words], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     ) as running:
@@ -172,7 +174,7 @@ def test_interrupted(lines, number, make_cluster, nothing_is_left):
 def test_a_cluster_that_does_not_run_runs_meanwhile(embedded, tidefs_command, nothing_is_left):
     embedded.umount(embedded.mount())
     chosen = [*only("own-write"), "--modes", "strict", "--rounds", "1"]
-    tidefs_command("semantics", embedded.folder, *chosen)
+    tidefs_command("semantics", embedded.directory, *chosen)
     assert embedded.pids() == {}
     nothing_is_left(embedded)
 

@@ -1,4 +1,4 @@
-"""Places of metaservers in a folder: made, passed on and given up, whatever is interrupted."""
+"""Places of metaservers in a directory: made, passed on and given up, whatever is interrupted."""
 
 import socket
 import tomllib
@@ -6,13 +6,13 @@ import tomllib
 import pytest
 import trio
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.local_cluster import data_folders, member_slots
+from tidefs.deploy.local_cluster import data_directories, member_slots
 from tidefs.deploy.local_cluster.cluster import Cluster, open_cluster, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.rpc.handshake import Identity
-from tidefs.metaserver.storage.data_folder import open_folder
+from tidefs.metaserver.storage.data_directory import open_directory
 
 THREE = Shape(metaservers=3, chunkservers=1, replicas=1, tcp=True)
 
@@ -39,15 +39,15 @@ def meta(cluster, number=0):
 
 
 def founded(cluster, member):
-    """The configuration that a member's folder says it begins with."""
-    data = str(cluster.member_folder(member) / "data")
+    """The configuration that a member's directory says it begins with."""
+    data = str(cluster.member_directory(member) / "data")
     identity = Identity(cluster.file.cluster, METASERVER, member.server)
     place = cluster.place(member)
-    return trio.run(open_folder, RealDisk(data), identity, data, place)
+    return trio.run(open_directory, RealDisk(data), identity, data, place)
 
 
-def names(folder):
-    return {path.name for path in folder.iterdir()}
+def names(directory):
+    return {path.name for path in directory.iterdir()}
 
 
 class TestCreation:
@@ -57,7 +57,7 @@ class TestCreation:
         ids = [member.server for member in cluster.file.of(METASERVER)]
         for member in cluster.file.of(METASERVER):
             assert founded(cluster, member).voters == ids
-        assert {"meta-1", "meta-2", "meta-3"} <= names(cluster.folder)
+        assert {"meta-1", "meta-2", "meta-3"} <= names(cluster.directory)
 
     def test_an_embedded_one_founds_a_group_of_one(self, tmp_path):
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
@@ -76,19 +76,19 @@ class TestCreation:
 
     def test_interrupted_while_it_formats(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_folders, "format_folder", crash)
+            patch.setattr(data_directories, "format_directory", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
         assert open_or_create(tmp_path, THREE)[1]
 
-    def test_interrupted_before_the_folders_are_in_place(self, tmp_path, monkeypatch):
+    def test_interrupted_before_the_directories_are_in_place(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_folders, "move_into_place", crash)
+            patch.setattr(data_directories, "move_into_place", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
         cluster, made = open_or_create(tmp_path, THREE)
         assert not made
-        data_folders.move_into_place(tmp_path, cluster.file.of(METASERVER))
+        data_directories.move_into_place(tmp_path, cluster.file.of(METASERVER))
         assert names(tmp_path) == {"cluster.toml", "meta-1", "meta-2", "meta-3"}
         for member in cluster.file.of(METASERVER):
             assert founded(cluster, member).voters
@@ -111,12 +111,12 @@ class TestLoss:
 
     @pytest.mark.parametrize("what", ["meta-2", "meta-2/data", "meta-2/data/identity"])
     def test_it_is_seen_and_the_remedy_named(self, what, cluster):
-        path = cluster.folder / what
-        path.rename(cluster.folder / "lost")
-        assert data_folders.is_lost(cluster.member_folder(meta(cluster, 1)))
+        path = cluster.directory / what
+        path.rename(cluster.directory / "lost")
+        assert data_directories.is_lost(cluster.member_directory(meta(cluster, 1)))
         troubles = cluster.cannot_start(cluster.file.of(METASERVER))
         assert list(troubles) == ["meta-2"]
-        assert f"`tidefs cluster replace {cluster.folder} meta-2`" in troubles["meta-2"].message
+        assert f"`tidefs cluster replace {cluster.directory} meta-2`" in troubles["meta-2"].message
 
     def test_the_only_one_needs_a_copy(self, tmp_path):
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
@@ -146,7 +146,7 @@ class TestNewOnes:
         new = member_slots.add_members(cluster, 2)
         assert [one.name for one in new] == ["meta-4", "meta-5"]
         assert all(one.port for one in new)
-        found = open_cluster(cluster.folder)
+        found = open_cluster(cluster.directory)
         assert [one.name for one in found.file.members] == [
             *(f"meta-{number}" for number in range(1, 6)),
             "chunk-1",
@@ -162,27 +162,27 @@ class TestNewOnes:
     @pytest.mark.parametrize("step", ["format_new", "set_aside", "move_into_place"])
     def test_interrupted(self, step, cluster, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_folders, step, crash)
+            patch.setattr(data_directories, step, crash)
             with pytest.raises(CrashError):
                 member_slots.add_members(cluster, 2)
-        cluster = open_cluster(cluster.folder)
-        data_folders.move_into_place(cluster.folder, cluster.file.of(METASERVER))
+        cluster = open_cluster(cluster.directory)
+        data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))
         new = [one for one in cluster.file.of(METASERVER) if one.joining]
         new = new or member_slots.add_members(cluster, 2)
         for one in new:
             assert founded(cluster, one).voters == []
-        assert names(cluster.folder) == {
+        assert names(cluster.directory) == {
             "cluster.toml",
             *(one.name for one in cluster.file.of(METASERVER)),
         }
         member_slots.confirm_members(cluster, [one.server for one in new])
-        assert len(read(cluster.folder).confirmed()) == 5
+        assert len(read(cluster.directory).confirmed()) == 5
 
-    def test_a_folder_of_that_name_is_kept(self, cluster):
-        (cluster.folder / "meta-4").mkdir()
-        (cluster.folder / "meta-4" / "note").write_text("x")
+    def test_a_directory_of_that_name_is_kept(self, cluster):
+        (cluster.directory / "meta-4").mkdir()
+        (cluster.directory / "meta-4" / "note").write_text("x")
         member_slots.add_members(cluster, 2)
-        assert (cluster.folder / "removed-meta-4" / "note").exists()
+        assert (cluster.directory / "removed-meta-4" / "note").exists()
 
 
 class TestPassedOn:
@@ -193,10 +193,10 @@ class TestPassedOn:
         new, aside = member_slots.replace_member(cluster, old, [old.server])
         assert (new.name, new.port, new.replaces) == (old.name, old.port, [old.server])
         assert new.server != old.server
-        assert aside == cluster.folder / "removed-meta-2"
+        assert aside == cluster.directory / "removed-meta-2"
         assert (aside / "data" / "identity").exists()
         assert founded(cluster, new).voters == []
-        found = open_cluster(cluster.folder)
+        found = open_cluster(cluster.directory)
         assert [one.name for one in found.file.of(METASERVER)] == ["meta-1", "meta-2", "meta-3"]
         assert meta(found, 1) == new
         assert found.file.group_size() == 3
@@ -206,27 +206,27 @@ class TestPassedOn:
             old = meta(cluster, 1)
             assert (
                 member_slots.replace_member(cluster, old, [old.server])[1]
-                == cluster.folder / expected
+                == cluster.directory / expected
             )
 
     def test_where_nothing_is_left(self, cluster):
-        (cluster.folder / "meta-2").rename(cluster.folder.parent / "elsewhere")
+        (cluster.directory / "meta-2").rename(cluster.directory.parent / "elsewhere")
         assert member_slots.replace_member(cluster, meta(cluster, 1), [])[1] is None
 
     @pytest.mark.parametrize("step", ["set_aside", "format_new", "move_into_place"])
     def test_interrupted(self, step, cluster, monkeypatch):
         old = meta(cluster, 1)
         with monkeypatch.context() as patch:
-            patch.setattr(data_folders, step, crash)
+            patch.setattr(data_directories, step, crash)
             with pytest.raises(CrashError):
                 member_slots.replace_member(cluster, old, [old.server])
-        cluster = open_cluster(cluster.folder)
-        data_folders.move_into_place(cluster.folder, cluster.file.of(METASERVER))
+        cluster = open_cluster(cluster.directory)
+        data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))
         found = meta(cluster, 1)
         if step == "set_aside":
             assert founded(cluster, old).voters, "nothing has happened"
         elif step == "format_new":
-            assert data_folders.is_lost(cluster.member_folder(old)), (
+            assert data_directories.is_lost(cluster.member_directory(old)), (
                 "what is said leads to the same command"
             )
             assert found == old
@@ -241,28 +241,28 @@ class TestGivenUp:
     def test_they_are_kept_aside(self, cluster):
         gone = meta(cluster, 2)
         kept = member_slots.remove_members(cluster, [gone.server], say_nothing)
-        assert kept == {"meta-3": cluster.folder / "removed-meta-3"}
+        assert kept == {"meta-3": cluster.directory / "removed-meta-3"}
         assert kept["meta-3"].is_dir()
-        assert [one.name for one in read(cluster.folder).of(METASERVER)] == ["meta-1", "meta-2"]
+        assert [one.name for one in read(cluster.directory).of(METASERVER)] == ["meta-1", "meta-2"]
 
     def test_interrupted_it_is_not_started_again(self, cluster, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_folders, "set_aside", crash)
+            patch.setattr(data_directories, "set_aside", crash)
             with pytest.raises(CrashError):
                 member_slots.remove_members(cluster, [meta(cluster, 2).server], say_nothing)
-        cluster = open_cluster(cluster.folder)
+        cluster = open_cluster(cluster.directory)
         assert len(cluster.file.of(METASERVER)) == 2
         assert [one.name for one in member_slots.add_members(cluster, 2)] == ["meta-3", "meta-4"]
-        assert "removed-meta-3" in names(cluster.folder)
+        assert "removed-meta-3" in names(cluster.directory)
 
 
 def test_settling_forgets_what_was_replaced(cluster):
     old = meta(cluster)
     new, _ = member_slots.replace_member(cluster, old, [old.server])
     member_slots.confirm_members(cluster, [new.server])
-    found = meta(Cluster(cluster.folder, read(cluster.folder)))
+    found = meta(Cluster(cluster.directory, read(cluster.directory)))
     assert (found.server, found.joining, found.replaces) == (new.server, False, [])
-    assert "replaces" not in (cluster.folder / "cluster.toml").read_text()
+    assert "replaces" not in (cluster.directory / "cluster.toml").read_text()
 
 
 def test_a_file_of_the_first_format_is_read(tmp_path):

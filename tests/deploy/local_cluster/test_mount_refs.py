@@ -35,24 +35,24 @@ def acts(monkeypatch):
     return done
 
 
-def use(folder):
-    return use_cluster(folder, folder / "mnt", lambda text: None)
+def use(directory):
+    return use_cluster(directory, directory / "mnt", lambda text: None)
 
 
-def other_user(folder, pid, moment):
+def other_user(directory, pid, moment):
     """A record of another process's use."""
-    (folder / "mounts").mkdir(exist_ok=True)
+    (directory / "mounts").mkdir(exist_ok=True)
     hold = MountRef(pid=pid, began=moment, mount_point="/elsewhere")
-    (folder / "mounts" / f"{pid}.json").write_bytes(msgspec.json.encode(hold))
+    (directory / "mounts" / f"{pid}.json").write_bytes(msgspec.json.encode(hold))
 
 
 def test_the_last_user_stops_it(tmp_path, acts):
-    folder = tmp_path / "tide"
-    with use(folder) as cluster:
+    directory = tmp_path / "tide"
+    with use(directory) as cluster:
         assert acts == ["start"]
-        assert [hold.pid for hold in live_refs(cluster.folder)] == [os.getpid()]
+        assert [hold.pid for hold in live_refs(cluster.directory)] == [os.getpid()]
     assert acts == ["start", "stop"]
-    assert not live_refs(folder)
+    assert not live_refs(directory)
 
 
 def test_not_while_another_uses_it(tmp_path, acts):
@@ -105,7 +105,7 @@ def test_records_of_the_dead_are_cleared_away(tmp_path, acts):
         pass
     other_user(tmp_path, 4194304, 1)
     with use(tmp_path):
-        assert len(list((tmp_path / module.REFS_FOLDER).iterdir())) == 1
+        assert len(list((tmp_path / module.REFS_DIRECTORY).iterdir())) == 1
 
 
 def test_damaged_records_do_not_count(tmp_path, acts):

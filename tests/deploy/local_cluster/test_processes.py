@@ -30,9 +30,12 @@ def python():
     """Start Python programs; at the end they are dead."""
     started = []
 
-    def start(code, *arguments, folder="/"):
+    def start(code, *arguments, directory="/"):
         process = subprocess.Popen(
-            [sys.executable, "-c", code, *arguments], stdout=subprocess.PIPE, cwd=folder, text=True
+            [sys.executable, "-c", code, *arguments],
+            stdout=subprocess.PIPE,
+            cwd=directory,
+            text=True,
         )
         started.append(process)
         assert process.stdout.readline() == "up\n"
@@ -45,10 +48,10 @@ def python():
         process.stdout.close()
 
 
-def test_ours_are_told_by_command_line_and_folder(python, tmp_path):
+def test_ours_are_told_by_command_line_and_directory(python, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
-    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", folder=tmp_path)
+    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=tmp_path)
     assert is_server_process(ours.pid, "chunkserver", tmp_path)
     assert not is_server_process(ours.pid, "metaserver", tmp_path)
     assert not is_server_process(ours.pid, "chunkserver", other)
@@ -59,16 +62,16 @@ def test_ours_are_told_by_command_line_and_folder(python, tmp_path):
 
 
 def test_a_dead_child_that_nobody_buried_is_dead(python, tmp_path):
-    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", folder=tmp_path)
+    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=tmp_path)
     ours.kill()
     os.waitid(os.P_PID, ours.pid, os.WEXITED | os.WNOWAIT)
     assert not is_server_process(ours.pid, "chunkserver", tmp_path)
 
 
-def test_a_moved_folder_is_still_ours(python, tmp_path):
+def test_a_moved_directory_is_still_ours(python, tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
-    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", folder=old)
+    ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=old)
     old.rename(new)
     assert is_server_process(ours.pid, "chunkserver", new)
 

@@ -7,9 +7,9 @@ import socket
 
 import pytest
 from tidefs.client.mount.status_file import began
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
+from tidefs.deploy.local_cluster.cluster_directory import locked
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
-from tidefs.deploy.local_cluster.folder import locked
 from tidefs.deploy.local_cluster.mount_refs import clear_keep_running, keep_running
 from tidefs.deploy.local_cluster.supervisor import STABLE_MS, Supervisor, backoff_ms
 from tidefs.deploy.local_cluster.supervisor_state import crash_loops, supervisor_of
@@ -20,8 +20,8 @@ class Site:
     """A supervised cluster of one metaserver and one chunkserver, and the supervisor's clock."""
 
     def __init__(self, directory):
-        self.cluster, _ = open_or_create(make_folder(directory), EMBEDDED._replace(tcp=True))
-        self.directory = self.cluster.folder
+        self.cluster, _ = open_or_create(make_directory(directory), EMBEDDED._replace(tcp=True))
+        self.directory = self.cluster.directory
         self.now_ms = 0
         self.said = []
         keep_running(self.directory)

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.local_cluster.cluster import make_folder, open_or_create
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.local_cluster.systemd_unit import unit_name
 
@@ -24,7 +24,7 @@ def units(tmp_path):
 
 
 def created(directory):
-    return open_or_create(make_folder(directory), EMBEDDED)[0].folder
+    return open_or_create(make_directory(directory), EMBEDDED)[0].directory
 
 
 def install(directory, units, *more, code=Exit.OK):

@@ -21,7 +21,7 @@ class Clock:
 class NoCluster:
     """Its leader is some process."""
 
-    folder = "/nowhere"
+    directory = "/nowhere"
 
 
 @pytest.fixture
@@ -38,13 +38,13 @@ def kills(monkeypatch, victim):
     made = LeaderKills(NoCluster(), Clock(), lambda text: None)
     made.started = []
     monkeypatch.setattr(made, "_leader", lambda: ("meta-1", victim.pid))
-    monkeypatch.setattr(leader_kills, "locked", lambda folder, say: contextlib.nullcontext())
+    monkeypatch.setattr(leader_kills, "locked", lambda directory, say: contextlib.nullcontext())
 
     class Opened:
         def start(self, say, only):
             made.started += only
 
-    monkeypatch.setattr(leader_kills, "open_cluster", lambda folder: Opened())
+    monkeypatch.setattr(leader_kills, "open_cluster", lambda directory: Opened())
     return made
 
 
@@ -68,7 +68,7 @@ def test_now_and_then(kills, victim):
 
 
 def test_one_that_does_not_come_back_is_told_of(kills, monkeypatch):
-    def fail(folder):
+    def fail(directory):
         raise Failure(Exit.WRONG, "meta-1 did not start")
 
     monkeypatch.setattr(leader_kills, "open_cluster", fail)

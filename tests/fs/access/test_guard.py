@@ -19,10 +19,10 @@ from tidefs.fs.messages import (
     access,
     chunk,
     disks,
+    leases,
     locks,
     meta,
     monitoring,
-    promises,
     raft,
     recovery,
 )
@@ -42,7 +42,7 @@ BETWEEN_SERVERS = {
     recovery.FenceMember,
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
-TO_CLIENTS = {locks.LocksGranted, promises.Recall, promises.Downgrade, raft.MembersAre}
+TO_CLIENTS = {locks.LocksGranted, leases.Recall, leases.Downgrade, raft.MembersAre}
 TO_CLIENTS |= {monitoring.GetTransfers}
 for _module in pkgutil.iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{_module.name}")

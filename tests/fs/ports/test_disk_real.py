@@ -1,4 +1,4 @@
-"""The disk port on a real folder."""
+"""The disk port on a real directory."""
 
 import errno
 import os
@@ -58,14 +58,14 @@ async def test_a_cold_read_comes_from_a_thread(disk):
     assert await file.read(0, 1 << 20) == bytes(range(256)) * 4096
 
 
-async def test_folders(disk, tmp_path):
-    disk.make_folder("a/b")
-    disk.make_folder("a/b")
+async def test_directories(disk, tmp_path):
+    disk.make_directory("a/b")
+    disk.make_directory("a/b")
     disk.open("a/b/one", create=True).close()
     disk.rename("a/b/one", "a/two")
     assert disk.names("a") == ["b", "two"]
-    await disk.sync_folder("a")
-    await disk.sync_folder("")
+    await disk.sync_directory("a")
+    await disk.sync_directory("")
     assert disk.names("") == ["a"]
     disk.remove("a/two")
     assert not disk.exists("a/two")
@@ -87,10 +87,10 @@ async def test_errors_name_the_path_and_the_reason(disk, tmp_path):
     await refused(Code.NO_ENTRY, disk.names, "nothing")
     await refused(Code.NO_ENTRY, disk.remove, "nothing")
     await refused(Code.NO_ENTRY, disk.rename, "nothing", "something")
-    await refused(Code.NO_ENTRY, disk.sync_folder, "nothing")
+    await refused(Code.NO_ENTRY, disk.sync_directory, "nothing")
     disk.open("file", create=True).close()
-    await refused(Code.NOT_A_DIRECTORY, disk.make_folder, "file")
-    await refused(Code.NOT_A_DIRECTORY, disk.make_folder, "file/below")
+    await refused(Code.NOT_A_DIRECTORY, disk.make_directory, "file")
+    await refused(Code.NOT_A_DIRECTORY, disk.make_directory, "file/below")
     await refused(Code.NOT_A_DIRECTORY, disk.names, "file")
 
 

@@ -61,7 +61,7 @@ async def test_the_file_does_not_grow_by_zeros():
     assert await log.stored() == log.content
 
 
-async def test_on_a_full_disk_records_go_where_the_zeros_found_room():
+async def test_on_a_full_disk_records_go_where_the_zeros_found_space():
     log = Appended(allocated_bytes=0, capacity_bytes=64 * KIB)
     log.allocated_bytes = MIB  # it could not be allocated
     for number in range(16):

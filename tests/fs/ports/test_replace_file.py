@@ -23,8 +23,8 @@ async def content_of(disk) -> bytes:
 
 async def with_old_file() -> SteppedDisk:
     disk = SteppedDisk()
-    disk.make_folder("folder")
-    await disk.sync_folder("")
+    disk.make_directory("folder")
+    await disk.sync_directory("")
     await replace_file(disk, PATH, [OLD])
     return disk
 
@@ -57,7 +57,7 @@ async def test_it_is_durable_when_it_returns():
         assert await content_of(disk) == b"".join(NEW)
 
 
-async def test_without_room_the_old_content_stays():
+async def test_without_space_the_old_content_stays():
     disk = await with_old_file()
     disk.capacity_bytes = 4 * 4096
     with pytest.raises(TideError) as failed:

@@ -47,13 +47,13 @@ class NarrowNetwork(RealNetwork):
         return stream if self._chance is None else Narrow(stream, self._chance)
 
 
-def credentials(folder, authority, speaker):
+def credentials(directory, authority, speaker):
     key = new_key()
-    (folder / f"{speaker.role}.key").write_bytes(key)
-    certificate = folder / f"{speaker.role}.pem"
+    (directory / f"{speaker.role}.key").write_bytes(key)
+    certificate = directory / f"{speaker.role}.pem"
     certificate.write_bytes(issue(authority, speaker, public_half(key)))
     trusted = authority.certificate.decode()
-    return Credentials(str(certificate), str(folder / f"{speaker.role}.key"), trusted)
+    return Credentials(str(certificate), str(directory / f"{speaker.role}.key"), trusted)
 
 
 @pytest.fixture
@@ -164,12 +164,12 @@ async def test_others_are_told_in_words(tmp_path, authority):
     async def never(stream):
         raise AssertionError("nobody gets here")
 
-    other, folder = new_authority("other"), tmp_path / "other"
-    folder.mkdir()
+    other, directory = new_authority("other"), tmp_path / "other"
+    directory.mkdir()
     server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER), b"TIDE no")
     laptop = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, LAPTOP))
-    stranger = TlsNetwork(RealNetwork(), credentials(folder, other, LAPTOP))
-    mixed = credentials(folder, other, LAPTOP)._replace(authority=authority.certificate.decode())
+    stranger = TlsNetwork(RealNetwork(), credentials(directory, other, LAPTOP))
+    mixed = credentials(directory, other, LAPTOP)._replace(authority=authority.certificate.decode())
     async with trio.open_nursery() as nursery:
         address = await nursery.start(serve, server, never)
         assert "it is not of this cluster" in await refused(stranger, address)

@@ -9,11 +9,11 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.promises import Claim
+from tidefs.fs.messages.leases import Claim
 from tidefs.fs.rpc.peer import Mutation
 
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver
-from ..promisee import Promisee
 
 NAMES = [b"a", b"b", b"c", b"d"]
 PASSING = [b"e", b"f"]
@@ -22,7 +22,7 @@ STEPS = 150
 AT_ONCE = 6
 
 
-class Believer(Promisee):
+class Believer(LeaseHolder):
     """Learns of replies as they come in, in the order of the connection."""
 
     def __init__(self, server):
@@ -68,7 +68,7 @@ class Asker:
         self.sequence = 0
         self.random = random.Random(seed)
         self.inodes = inodes
-        self.promised = 0
+        self.leased = 0
 
     async def run(self):
         kinds = [self.read] * 60 + [self.change] * 30 + [self.claim] * 10
@@ -147,8 +147,8 @@ class Asker:
                 if attributes.inode in self.who.believed:
                     before = self.who.believed[attributes.inode]
                     self.who.believed[attributes.inode] = max(before, attributes.change)
-        if getattr(reply, "promised", False):
-            self.promised += 1
+        if getattr(reply, "leased", False):
+            self.leased += 1
             for attributes in found:
                 self.who.learn(attributes)
             if isinstance(request, Claim):
@@ -189,7 +189,7 @@ async def test_nobody_believes_what_is_not_so(tmp_path, nursery, seed):
     for inode in inodes:
         change = (await peer.call(meta.GetAttributes(inode))).attributes.change
         assert {believed.get(inode, change) for believed in beliefs} == {change}
-    promised = sum(asker.promised for asker in askers)
+    leased = sum(asker.leased for asker in askers)
     recalled = sum(len(who.recalled) for who in sessions)
-    assert promised > STEPS
+    assert leased > STEPS
     assert recalled > STEPS

@@ -81,7 +81,7 @@ def test_copies_go_to_distinct_hosts_first():
         assert len({number % 3 for number in chosen[:3]}) == 3
 
 
-def test_servers_without_room_are_left_out():
+def test_servers_without_space_are_left_out():
     full = Candidate(9, "h9", 20 * GIB, MIB)
     assert place([*candidates(2), full], 3, random.Random(1).randrange) != []
     for seed in range(20):
@@ -89,12 +89,12 @@ def test_servers_without_room_are_left_out():
 
 
 def test_a_small_disk_is_full_when_a_twentieth_is_left():
-    assert Candidate(1, "h", 100 * MIB, 5 * MIB).has_room
-    assert not Candidate(1, "h", 100 * MIB, 4 * MIB).has_room
-    assert not Candidate(1, "h", 0, 0).has_room
+    assert Candidate(1, "h", 100 * MIB, 5 * MIB).has_space
+    assert not Candidate(1, "h", 100 * MIB, 4 * MIB).has_space
+    assert not Candidate(1, "h", 0, 0).has_space
 
 
-def test_more_room_draws_more_chunks():
+def test_more_space_draws_more_chunks():
     two = [Candidate(1, "a", 90 * GIB, 80 * GIB), Candidate(2, "b", 90 * GIB, 20 * GIB)]
     chance = random.Random(1)
     first = [place(two, 1, chance.randrange)[0] for _ in range(1_000)]

@@ -90,7 +90,7 @@ async def test_copies_move_apart_when_another_rack_comes(server):
     await until(lambda: racks_of(servers, place.handle) == ["a", "b", "c"])
 
 
-async def test_chunks_move_to_a_server_with_more_room(server):
+async def test_chunks_move_to_a_server_with_more_space(server):
     servers = await in_racks(server, "abc")
     for one in servers:
         one.free_bytes = 2 * GIB
@@ -112,7 +112,7 @@ async def test_a_drain_that_cannot_end_is_refused_in_words(server):
     await refused(Code.NO_ENTRY, client.call(DrainChunkservers([99])))
 
 
-async def test_a_drain_without_room_is_refused(server):
+async def test_a_drain_without_space_is_refused(server):
     servers = await in_racks(server, "abcd")
     client, _, place = await written_file(server, servers, size=60 * MIB)
     for one in servers:

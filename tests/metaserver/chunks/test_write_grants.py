@@ -47,7 +47,7 @@ async def test_a_committed_chunk_is_read_where_it_was_written(server):
     assert not any(one.asked for one in servers), "the grant of the reservation is still good"
 
 
-async def test_too_few_servers_is_to_be_tried_again_and_no_room_is_final(server):
+async def test_too_few_servers_is_to_be_tried_again_and_no_space_is_final(server):
     await chunkservers(server, 1)
     client = await server.client()
     inode = await client.create("file")
@@ -69,7 +69,7 @@ async def test_the_minimum_is_enough_while_fewer_are_up(server):
     assert len(place.replicas) == 2
 
 
-async def test_a_server_without_room_gets_no_new_chunks(server):
+async def test_a_server_without_space_gets_no_new_chunks(server):
     await chunkservers(server, 3)
     full = FakeChunkserver(server, 20)
     full.free_bytes = 10 * MIB

@@ -281,7 +281,7 @@ class Script:
     def do_full(self, name: str) -> None:
         self._server(name).disk.full = True
 
-    def do_room(self, name: str) -> None:
+    def do_space(self, name: str) -> None:
         self._server(name).disk.full = False
 
     def do_compact(self, name: str, index: str, keep: str = "0") -> None:

@@ -110,7 +110,7 @@ def test_what_was_committed_must_be_heard_again():
 
 
 @pytest.mark.parametrize("tears", [True, False])
-def test_a_term_that_found_no_room_is_stored_before_it_is_spoken_of(tears):
+def test_a_term_that_found_no_space_is_stored_before_it_is_spoken_of(tears):
     """With records that find none; whether the term itself got to the disk or not."""
     world = led()
     world[3].disk.full, world[3].tears = True, tears

@@ -60,7 +60,7 @@ MUTATIONS = {
     "lease-without-drift": Mutation(
         "heartbeats",
         "max(0, patience_ns - patience_ns // timing.drift_parts - timing.drift_ns)",
-        "patience_ns",
+        "vote_timeout_ns",
     ),
     "lease-from-the-answer": Mutation(
         "heartbeats",

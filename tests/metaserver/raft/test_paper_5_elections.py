@@ -17,14 +17,14 @@ def said(world, sender, receiver, kind):
     ]
 
 
-def patience_over(world):
+def timeout_over(world):
     """Time goes by, and nobody was told: all would give their vote now."""
     world.now_ns += 2 * TIMING.election_min_ns
 
 
 def impatient(world, server):
     """Time goes on until this one asks whether it would be elected; nobody else is told."""
-    patience_over(world)
+    timeout_over(world)
     for _ in range(3):
         if world[server].running.role is Role.PRE_CANDIDATE:
             return
@@ -67,7 +67,7 @@ def vote(world, voter, term, last_index, last_term, sender=1):
 def test_a_server_takes_over_a_higher_term():
     """5.1: who hears of a higher term than its own goes over to it, and stores it."""
     world = World().start()
-    patience_over(world)
+    timeout_over(world)
     vote(world, 2, 7, 0, 0)
     assert world[2].running.term == 7
     assert world[2].disk.hard_state.term == 7
@@ -188,7 +188,7 @@ def test_votes_of_strangers_and_of_other_terms_do_not_count():
 def test_one_vote_a_term_first_come_first_served():
     """5.2: the second candidate of a term is refused, the first gets its vote again."""
     world = World().start()
-    patience_over(world)
+    timeout_over(world)
     assert vote(world, 2, 5, 0, 0, sender=1) == [True]
     assert vote(world, 2, 5, 0, 0, sender=3) == [False]
     assert vote(world, 2, 5, 0, 0, sender=1) == [True, True]
@@ -197,18 +197,18 @@ def test_one_vote_a_term_first_come_first_served():
 def test_a_vote_survives_a_crash():
     """5.2 and Figure 2: the vote is on stable storage before the reply goes out."""
     world = World().start()
-    patience_over(world)
+    timeout_over(world)
     assert vote(world, 2, 5, 0, 0, sender=1) == [True]
     world[2].crash()
     world[2].start()
-    patience_over(world)
+    timeout_over(world)
     assert vote(world, 2, 5, 0, 0, sender=3) == [False]
 
 
 def test_a_vote_that_was_not_stored_was_not_given():
     """Figure 2: a crash before it is on the disk is a crash before the reply."""
     world = World().start()
-    patience_over(world)
+    timeout_over(world)
     world[2].held = True
     world[2].step(Envelope(1, 2, RequestVote(5, 0, 0, False, False)))
     world[2].do_duty()
@@ -277,7 +277,7 @@ def test_time_outs_are_random_within_a_fixed_range_and_drawn_anew_for_each_elect
 def test_a_voter_refuses_who_knows_less(last_index, last_term, granted):
     """5.4.1: the later last term is more up-to-date; in the same term the longer log is."""
     world = with_logs([1, 3, 3], [1, 3, 3], [1, 3, 3])
-    patience_over(world)
+    timeout_over(world)
     assert vote(world, 2, 9, last_index, last_term) == [granted]
 
 
@@ -299,7 +299,7 @@ def test_a_record_that_is_not_on_the_disk_yet_makes_nobody_less_strict():
     world[1].propose(b"x")
     world.deliver_all(1, 2)
     last = world[1].running.next_index - 1
-    patience_over(world)
+    timeout_over(world)
     world[2].step(Envelope(3, 2, RequestVote(9, last - 1, 1, False, False)))
     world[2].held = False
     world[2].work()

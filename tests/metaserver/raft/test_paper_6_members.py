@@ -7,7 +7,7 @@ from tidefs.fs.messages.raft import Configuration, Heartbeat, RequestVote, VoteR
 from tidefs.metaserver.raft.contract import Envelope, Kind, Role
 
 from .harness import JOINING, MS, TIMING, World
-from .test_paper_5_elections import impatient, patience_over, said
+from .test_paper_5_elections import impatient, said, timeout_over
 from .test_paper_5_logs import bodies, led
 
 
@@ -210,7 +210,7 @@ def test_a_server_without_a_group_never_stands_and_never_votes():
     world = World()
     world.add(4, JOINING)
     world.start()
-    patience_over(world)
+    timeout_over(world)
     world[4].step(Envelope(1, 4, RequestVote(1, 0, 0, False, False)))
     assert not any(reply.granted for reply in said(world, 4, 1, VoteReply))
     world.run(5_000 * MS)
@@ -284,7 +284,7 @@ def test_who_heard_from_a_leader_within_the_shortest_time_out_gives_no_vote():
 
 
 def test_messages_of_a_removed_member_are_refused_in_words():
-    """It was told, or not; its folder must be formatted anew."""
+    """It was told, or not; its directory must be formatted anew."""
     world = grown(4)
     catch_up(world, 4)
     world[1].change((1, 2, 4))

@@ -519,7 +519,7 @@ def test_one_broken_link_does_not_keep_the_group_from_having_a_leader():
 # --- full disks (contract.py: abandon)
 
 
-def test_a_follower_without_room_promises_nothing():
+def test_a_follower_without_space_promises_nothing():
     """It hears of it again; the others go on."""
     world = led()
     world[2].disk.full = True
@@ -532,7 +532,7 @@ def test_a_follower_without_room_promises_nothing():
     assert bodies(world[2]) == [b"x"]
 
 
-def test_a_leader_without_room_lets_another_one_lead():
+def test_a_leader_without_space_lets_another_one_lead():
     """Its records may be on other disks: it must not forget that it sent them."""
     world = led()
     world[1].disk.full = True
@@ -548,7 +548,7 @@ def test_a_leader_without_room_lets_another_one_lead():
     assert bodies(leader)[-1] == b"y"
 
 
-def test_a_group_of_one_without_room_forgets_what_it_could_not_log():
+def test_a_group_of_one_without_space_forgets_what_it_could_not_log():
     """Nobody else has seen it."""
     world = World((1,)).start()
     assert world[1].leads

@@ -50,9 +50,9 @@ def _small_batches(monkeypatch):
 class Group(RuleBasedStateMachine):
     """Each rule is an act; the monitor inside checks every property at every step."""
 
-    @initialize(clocks=st.integers(0, 3**6 - 1), patience=st.integers(0, 1 << 16))
-    def begin(self, clocks, patience):
-        self.nemesis = Nemesis(draws=random.Random(patience).randrange)
+    @initialize(clocks=st.integers(0, 3**6 - 1), timeout=st.integers(0, 1 << 16))
+    def begin(self, clocks, timeout):
+        self.nemesis = Nemesis(draws=random.Random(timeout).randrange)
         self.nemesis.begin(clocks)
 
     @rule(ms=TIMES_MS)

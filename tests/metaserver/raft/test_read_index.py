@@ -30,7 +30,7 @@ def led():
 # --- the lease
 
 
-def test_a_lease_is_shorter_than_the_patience_of_voters_by_any_clock():
+def test_a_lease_is_shorter_than_the_timeout_of_voters_by_any_clock():
     slowest_ns = TIMING.election_min_ns * (TIMING.drift_parts - 1) // TIMING.drift_parts
     assert 0 < LEASE_NS == slowest_ns - TIMING.drift_ns
 
@@ -44,14 +44,14 @@ def test_a_lease_counts_from_the_beginning_of_a_round():
     assert world[1].core.lease_until_ns == began_ns + LEASE_NS
 
 
-def test_a_lease_lasts_no_longer_than_the_patience_of_others():
+def test_a_lease_lasts_no_longer_than_the_timeout_of_others():
     """Members may be configured differently, as when some were started anew since. (The monitor
     sees a lease that holds while another member leads.)"""
     hasty = TIMING._replace(election_min_ns=100 * MS)
 
     def make(begin):
         member = Member(begin if begin.server == 1 else begin._replace(timing=hasty))
-        member.tells_patience = True
+        member.reports_vote_timeout = True
         return member
 
     world = World(make=make).start()

@@ -71,7 +71,7 @@ def test_it_logs_its_founding_once():
 
 
 @pytest.mark.parametrize(("logged", "kinds"), [(True, [0]), (False, [0, 1])])
-def test_a_folder_of_before_groups_were_logged(logged, kinds):
+def test_a_directory_of_before_groups_were_logged(logged, kinds):
     """Something was applied, but no configuration among it."""
     old = begin(terms=terms_of(1, 2), applied_index=2, hard_state=HardState(2, 7), logged=logged)
     records = [record for ready in work(Member(old)) for record in ready.records]
@@ -94,7 +94,7 @@ def test_a_proposal_is_committed_with_its_own_ready():
     assert member.lease_until_ns > 1 << 62
 
 
-def test_what_found_no_room_never_was_there():
+def test_what_found_no_space_never_was_there():
     member = Member(begin())
     work(member)
     member.propose([b"a", b"b"], 10)
@@ -118,7 +118,7 @@ def test_a_disk_that_is_full_at_the_start_is_tried_again_later():
     assert (member.role, member.term, member.commit_index) == (Role.LEADER, 2, 2)
 
 
-def test_a_vote_that_found_no_room_is_not_counted():
+def test_a_vote_that_found_no_space_is_not_counted():
     member = Member(begin())
     ready = member.ready()
     member.abandon(ready, 6)
@@ -177,7 +177,7 @@ def test_its_learners_get_only_what_is_on_its_disk():
     assert (world[1].core.term, world[2].core.term) == (1, 1)
 
 
-def test_a_learner_that_found_no_room_was_never_added():
+def test_a_learner_that_found_no_space_was_never_added():
     world = World((1,)).start()
     world.add(2).start()
     world[1].disk.full = True
@@ -192,7 +192,7 @@ def test_a_learner_that_found_no_room_was_never_added():
     assert world[2].applied_index == world[1].applied_index
 
 
-def test_growing_that_found_no_room_ends_the_term():
+def test_growing_that_found_no_space_ends_the_term():
     """The others may have got the record that makes them voters."""
     world = World((1,)).start()
     for server in (2, 3):

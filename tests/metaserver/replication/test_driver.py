@@ -140,7 +140,7 @@ async def test_errors_of_the_state_are_answers(nursery):
     assert caught.value.code is Code.NO_ENTRY
 
 
-async def test_a_log_without_room_fails_what_it_was_asked_and_nothing_else(nursery, caplog):
+async def test_a_log_without_space_fails_what_it_was_asked_and_nothing_else(nursery, caplog):
     disk = FakeDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
@@ -256,6 +256,6 @@ def test_a_small_disk_keeps_a_part_of_itself(autojump_clock):
     async def main():
         guard = SpaceGuard(disk, FakeClock(), "f")
         guard.check(mkdir("a"))
-        assert guard.room().reserve_bytes == 5 * MIB
+        assert guard.space().reserve_bytes == 5 * MIB
 
     trio.run(main)

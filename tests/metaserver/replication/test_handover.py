@@ -17,7 +17,7 @@ RESERVE_BYTES = 32 * 2**20
 
 @pytest.fixture
 async def group(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(handover, "ROOM_LOOK_MS", 10)
+    monkeypatch.setattr(handover, "SPACE_LOOK_MS", 10)
     return await LiveGroup(tmp_path, nursery, 3).start()
 
 
@@ -27,7 +27,7 @@ def leave(member, free_bytes):
 
 
 @pytest.mark.parametrize("free_bytes", [RESERVE_BYTES * 3 // 2, RESERVE_BYTES // 2, 0])
-async def test_a_leader_without_room_hands_over_to_who_has_some(group, free_bytes):
+async def test_a_leader_without_space_hands_over_to_who_has_some(group, free_bytes):
     client = await group.client()
     await client.create("before")
     leader = await group.leader()
@@ -41,7 +41,7 @@ async def test_a_leader_without_room_hands_over_to_who_has_some(group, free_byte
     assert await client.names() == {"before", "after"}
 
 
-async def test_when_nobody_has_room_changes_are_refused_and_reads_are_not(group):
+async def test_when_nobody_has_space_changes_are_refused_and_reads_are_not(group):
     client = await group.client()
     await client.create("file")
     for member in group.up():
@@ -66,7 +66,7 @@ async def test_when_nobody_has_room_changes_are_refused_and_reads_are_not(group)
     await eventually(possible)
 
 
-async def test_each_member_says_how_much_room_it_has(group):
+async def test_each_member_says_how_much_space_it_has(group):
     follower = group.others(await group.leader())[0]
     leave(follower, RESERVE_BYTES - 7)
 
@@ -89,7 +89,7 @@ async def test_each_member_says_how_much_room_it_has(group):
         (0, {}, 0),
     ],
 )
-def test_who_has_room(free, others, expected):
+def test_who_has_space(free, others, expected):
     own = DiskSpace(2_000, free)
     assert own.reserve_bytes == 100
     assert choose_successor(own, others) == expected

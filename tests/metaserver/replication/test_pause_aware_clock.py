@@ -1,7 +1,7 @@
 """A pause of the leader is not the silence of the others."""
 
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
-from tidefs.metaserver.sessions.leases import Leases
+from tidefs.metaserver.sessions.session_leases import SessionLeases
 
 S = 10**9
 
@@ -41,7 +41,7 @@ def test_it_never_goes_back() -> None:
 
 
 def test_a_session_survives_a_pause_of_the_leader_and_not_its_own_silence() -> None:
-    leases, clock = Leases(12_000), Clock(0)
+    leases, clock = SessionLeases(12_000), Clock(0)
     leases.renew(7, clock.read(0))
     assert leases.expire(clock.read(60 * S)) == []
     leases.renew(7, clock.read(60 * S))

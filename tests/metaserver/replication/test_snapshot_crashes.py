@@ -154,7 +154,7 @@ async def test_a_disk_that_is_full_on_the_way():
         assert again <= 3, "only the piece that found no room"
 
 
-async def test_a_disk_that_has_too_little_room_is_not_begun_to_be_filled():
+async def test_a_disk_that_has_too_little_space_is_not_begun_to_be_filled():
     disk, sent = CrashDisk(SimulatedRandomness("small"), capacity_bytes=79_000), []
     with pytest.raises(TideError, match="make room on it"):
         await one_life(disk, sent)

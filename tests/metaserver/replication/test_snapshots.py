@@ -67,8 +67,8 @@ class FakeDriver:
 class Pair:
     """A leader with a checkpoint and a follower that needs it, on disks in memory."""
 
-    def __init__(self, folder, disk=None, leader_disk=None):
-        self.leader, self.follower = members_of(folder, 2)
+    def __init__(self, directory, disk=None, leader_disk=None):
+        self.leader, self.follower = members_of(directory, 2)
         self.leader_disk = leader_disk or FakeDisk()
         self.leader_checkpoints = Checkpoints(self.leader_disk, CLUSTER)
         self.first_index = 100
@@ -541,7 +541,7 @@ async def test_whatever_a_crash_left_is_never_believed_too_much(tmp_path, name, 
     for offset, data in ((0, b"abc"), (3, b"de"), (5, b"fghi")):
         snapshot.take(SnapshotPiece(index=120, offset=offset, checksum=checksum(data)), data)
     assert (await unfinished(disk)).offset == 9
-    path = f"{snapshot_file.FOLDER}/{name}"
+    path = f"{snapshot_file.DIRECTORY}/{name}"
     if damage == "gone":
         disk.remove(path)
     elif damage == "empty":

@@ -10,8 +10,8 @@ from tidefs.fs.messages.clients import EvictClient, ListClients
 from tidefs.fs.messages.locks import LockKind, SetLock
 from tidefs.fs.process.config import Duration
 
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver, eventually, until
-from ..promisee import Promisee
 
 
 def lock(inode):
@@ -36,7 +36,7 @@ async def server(tmp_path, nursery):
 
 
 async def test_sessions_are_listed_in_pages_with_what_they_hold(server):
-    ann, bob, admin = await Promisee.begin(server), await server.client(), await server.connect()
+    ann, bob, admin = await LeaseHolder.begin(server), await server.client(), await server.connect()
     inode = await ann.create("file")
     await ann.call(meta.Open(inode, 0))
     await ann.change(lock(inode))
@@ -51,7 +51,7 @@ async def test_sessions_are_listed_in_pages_with_what_they_hold(server):
 
 async def test_locks_are_released_when_the_client_has_given_up_the_session(server, caplog):
     caplog.set_level(logging.INFO)
-    ann, bob, admin = await Promisee.begin(server), await server.client(), await server.connect()
+    ann, bob, admin = await LeaseHolder.begin(server), await server.client(), await server.connect()
     inode = await ann.create("file")
     await ann.change(lock(inode))
     await admin.call(EvictClient(ann.session))

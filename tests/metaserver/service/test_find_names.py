@@ -21,25 +21,25 @@ def search(cluster, inodes, count_max, directory=0, name=b""):
 @pytest.mark.parametrize(("count_max", "pieces"), [(1, 5), (2, 3), (5, 1), (1_000, 1)])
 def test_every_name_is_found_in_pieces_of_any_size(cluster, count_max, pieces):
     one = cluster.file(b"one")
-    folder = cluster.directory(b"folder")
-    two = cluster.file(b"two", folder)
-    cluster.do(Link(one, folder, b"again"))
+    directory = cluster.directory(b"folder")
+    two = cluster.file(b"two", directory)
+    cluster.do(Link(one, directory, b"again"))
     cluster.file(b"zero")
     found, asked = search(cluster, [one, two, 999], count_max)
     assert found == [
         FoundName(one, 1, b"one"),
-        FoundName(one, folder, b"again"),
-        FoundName(two, folder, b"two"),
+        FoundName(one, directory, b"again"),
+        FoundName(two, directory, b"two"),
     ]
     assert asked == pieces
 
 
 def test_a_search_begins_where_it_is_told(cluster):
-    folder = cluster.directory(b"folder")
-    inner = cluster.directory(b"inner", folder)
+    directory = cluster.directory(b"folder")
+    inner = cluster.directory(b"inner", directory)
     cluster.file(b"a", inner)
-    assert search(cluster, [inner], 1, folder)[0] == [FoundName(inner, folder, b"inner")]
-    assert search(cluster, [inner], 1, folder, b"inner")[0] == []
+    assert search(cluster, [inner], 1, directory)[0] == [FoundName(inner, directory, b"inner")]
+    assert search(cluster, [inner], 1, directory, b"inner")[0] == []
     assert search(cluster, [inner], 1, inner)[0] == []
 
 

@@ -20,7 +20,7 @@ async def test_it_waits_for_space_and_says_so(new_cluster, nursery, autojump_clo
         return cluster.do(request)
 
     disk = SimpleNamespace(spare_bytes=1_000)
-    driver = SimpleNamespace(perform=perform, space=SimpleNamespace(room=lambda: disk))
+    driver = SimpleNamespace(perform=perform, space=SimpleNamespace(space=lambda: disk))
     migration = Migration(cluster.state, driver)
     nursery.start_soon(migration.run)
     await trio.sleep(5 * POLL_S)

@@ -66,8 +66,8 @@ class SetClock(PatientClock):
 
 
 class Timed(Metaserver):
-    def __init__(self, folder, nursery):
-        super().__init__(folder, nursery)
+    def __init__(self, directory, nursery):
+        super().__init__(directory, nursery)
         self.clock = SetClock()
 
     def ports(self):

@@ -9,14 +9,14 @@ from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess
 from tidefs.fs.messages.base import as_sent
 from tidefs.fs.messages.hello import CLIENT
-from tidefs.fs.messages.promises import ClaimFree, Confirm
+from tidefs.fs.messages.leases import ClaimFree, Confirm
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.volumes import ListVolumes
 from tidefs.fs.ports.network import Speaker
 from tidefs.fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in
 from tidefs.metaserver.state.ancestry import LINKED_DIRECTORIES_MAX
+from tidefs.tests.metaserver.lease_holder import LeaseHolder
 from tidefs.tests.metaserver.live import CLUSTER, Client, eventually
-from tidefs.tests.metaserver.promisee import Promisee
 from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
 
 ANNA = 1000
@@ -174,7 +174,7 @@ async def test_a_new_leader_believes_in_open_orphans_only(tree):
 
 
 async def test_naming_a_file_as_open_or_leased_gives_no_path(tree):
-    user = await tree.machine(kind=Promisee)
+    user = await tree.machine(kind=LeaseHolder)
     await tree.chmod(tree.top, 0o700)
     for open_inodes in ([tree.file], [tree.file], []):
         await user.resume(open_inodes, claims=[tree.file])
@@ -182,16 +182,16 @@ async def test_naming_a_file_as_open_or_leased_gives_no_path(tree):
 
 
 async def test_a_file_can_be_opened_under_its_lease(tree):
-    user = await tree.machine(kind=Promisee)
-    await user.promised(tree.file)
-    await user.promised(tree.inner)
+    user = await tree.machine(kind=LeaseHolder)
+    await user.leased(tree.file)
+    await user.leased(tree.inner)
     await tree.chmod(tree.top, 0o700)
     assert await error(user, meta.Open(tree.file, 0)) is None
     assert await error(user, meta.Lookup(tree.inner, b"file")) is MISSING
 
 
 async def test_a_listing_without_search_permission_gives_no_path(tree):
-    user = await tree.machine(kind=Promisee)
+    user = await tree.machine(kind=LeaseHolder)
     await tree.chmod(tree.inner, 0o744)
     assert (await user.call(meta.ReadDirectory(tree.inner, 0, 10))).entries
     assert (await user.call(Confirm([tree.file]))).attributes == []
@@ -199,7 +199,7 @@ async def test_a_listing_without_search_permission_gives_no_path(tree):
 
 
 async def test_only_the_changes_of_a_batch_without_a_path_are_refused(tree):
-    user = await tree.machine(kind=Promisee)
+    user = await tree.machine(kind=LeaseHolder)
     leased = await tree.directory(b"leased", tree.top)
     assert await user.claim(leased)
     await tree.chmod(tree.top, 0o700)
@@ -216,7 +216,7 @@ async def test_only_the_changes_of_a_batch_without_a_path_are_refused(tree):
 
 
 async def test_a_batch_gives_no_lease_on_the_future_files_of_others(tree):
-    user = await tree.machine(kind=Promisee)
+    user = await tree.machine(kind=LeaseHolder)
     await tree.chmod(tree.top, 0o700)
     log = await user.change(modlog.BeginLog(0))
     future = log.first + log.count
@@ -304,5 +304,5 @@ async def test_the_trash_is_outside_even_of_the_root_of_a_volume(tree):
 @pytest.mark.parametrize("scoped", [False, True])
 async def test_a_limited_machine_gets_no_free_claims(tree, scoped):
     """They would let it write back changes, and it gets no chunks for an inode of its log."""
-    user = await tree.machine(kind=Promisee)
+    user = await tree.machine(kind=LeaseHolder)
     assert (await user.call(ClaimFree([tree.file], scoped))).attributes == []

@@ -361,7 +361,7 @@ async def test_only_a_chunkserver_registers_as_one(server):
     await refused(Code.WRONG_ROLE, client.call(Register(place, 1, 0, 0)))
 
 
-async def test_a_foreign_folder_is_refused(tmp_path, nursery):
+async def test_a_foreign_directory_is_refused(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery).start()
     await server.stop()
     other = Metaserver(tmp_path, nursery, cluster="another")

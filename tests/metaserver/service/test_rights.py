@@ -43,8 +43,8 @@ REFUSALS = {
 class Guarded(Metaserver):
     """One that only machines with access may use."""
 
-    def __init__(self, folder, nursery):
-        super().__init__(folder, nursery)
+    def __init__(self, directory, nursery):
+        super().__init__(directory, nursery)
         self.network = Vouching()
 
     def ports(self):

@@ -21,9 +21,9 @@ from ..live import eventually, until
 
 
 @asynccontextmanager
-async def checked(folder):
+async def checked(directory):
     """A driver that leads, and its checks."""
-    stores = LmdbStores(RealDisk(str(folder)), str(folder), "cluster")
+    stores = LmdbStores(RealDisk(str(directory)), str(directory), "cluster")
     driver = await start_one(FakeDisk(), FakeClock(), stores=stores)
     checks = StateChecks(driver)
     async with trio.open_nursery() as nursery:

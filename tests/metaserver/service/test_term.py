@@ -22,7 +22,7 @@ from tidefs.tests.patient_clock import PatientClock
 
 from ..fake_disk import FakeDisk
 from ..group_live import LiveGroup
-from ..live import CLUSTER, PATIENCE_S, Metaserver, eventually, until
+from ..live import CLUSTER, TIMEOUT_S, Metaserver, eventually, until
 
 
 class FakeDriver:
@@ -120,7 +120,7 @@ async def test_who_is_deposed_at_the_very_beginning_never_serves(cluster):
     driver.perform = lambda request: _not_leader()
     term = Term(CONFIG, ports(), driver, FakeView(), 7)
     led = []
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await term.run(led.append)
     assert not led
 

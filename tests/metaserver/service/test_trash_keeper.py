@@ -92,7 +92,7 @@ async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock)
 async def test_a_full_disk_takes_the_space_of_the_largest_trash(leading, autojump_clock):
     leading.delete(1, 10), leading.delete(leading.other, 1_000)
     leading.servers.append(SimpleNamespace(free_bytes=0, total_bytes=100))
-    assert leading.keeper.gives_room
+    assert leading.keeper.gives_space
     await trio.sleep(SETTLES_S / 2)
     assert leading.files() == [1, 0]
 

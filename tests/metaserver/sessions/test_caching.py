@@ -29,16 +29,16 @@ def test_it_is_told_with_the_attributes_and_not_kept_with_the_others(cluster):
 
 
 def test_what_cannot_be(cluster):
-    folder, file = cluster.directory(), cluster.file()
+    directory, file = cluster.directory(), cluster.file()
     assert cluster.refused(give(file, b"strict")) is Code.NOT_A_DIRECTORY
     for wrong in (b"", b"no mode", b"x" * 65, b"\xff"):
-        assert cluster.refused(give(folder, wrong)) is Code.INVALID
-    assert cluster.refused(RemoveXattr(folder, MODE_XATTR)) is Code.NO_ATTRIBUTE
-    assert cluster.refused(give(folder, b"nfs", XattrFlags.REPLACE)) is Code.NO_ATTRIBUTE
-    cluster.do(give(folder, b"nfs", XattrFlags.CREATE))
-    assert cluster.refused(give(folder, b"afs", XattrFlags.CREATE)) is Code.EXISTS
-    cluster.do(give(folder, b"afs", XattrFlags.REPLACE))
-    assert mode_of(cluster, folder) == "afs"
+        assert cluster.refused(give(directory, wrong)) is Code.INVALID
+    assert cluster.refused(RemoveXattr(directory, MODE_XATTR)) is Code.NO_ATTRIBUTE
+    assert cluster.refused(give(directory, b"nfs", XattrFlags.REPLACE)) is Code.NO_ATTRIBUTE
+    cluster.do(give(directory, b"nfs", XattrFlags.CREATE))
+    assert cluster.refused(give(directory, b"afs", XattrFlags.CREATE)) is Code.EXISTS
+    cluster.do(give(directory, b"afs", XattrFlags.REPLACE))
+    assert mode_of(cluster, directory) == "afs"
 
 
 def test_the_mode_of_a_volume_is_that_of_its_root(cluster):

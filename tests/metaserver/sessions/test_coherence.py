@@ -7,7 +7,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.messages import meta
 from tidefs.metaserver.sessions.coherence import Coherence
 from tidefs.metaserver.sessions.grace_period import GracePeriod
-from tidefs.metaserver.sessions.promises import Promises
+from tidefs.metaserver.sessions.leases import Leases
 
 ANN, BOB = 10, 20
 EXCHANGE = meta.Rename(1, b"a", 1, b"b", meta.RenameFlags.EXCHANGE)
@@ -32,13 +32,13 @@ def files(cluster):
 
 
 @pytest.fixture
-def promises():
-    return Promises()
+def leases():
+    return Leases()
 
 
 @pytest.fixture
-def coherence(cluster, files, promises):
-    return Coherence(cluster.state, promises, GracePeriod(), FakeRecalls())
+def coherence(cluster, files, leases):
+    return Coherence(cluster.state, leases, GracePeriod(), FakeRecalls())
 
 
 def create(name, *, exclusive):
@@ -73,74 +73,74 @@ async def test_who_follows_a_name_waits_for_what_moves_it(cluster, coherence, fi
     assert coherence.is_free(coherence.begin(ANN, meta.Unlink(1, b"b")))
 
 
-async def test_what_moved_before_it_began_to_wait_counts(cluster, coherence, files, promises):
-    promises.promise(ANN, (1,))
+async def test_what_moved_before_it_began_to_wait_counts(cluster, coherence, files, leases):
+    leases.lease(ANN, (1,))
     change = coherence.begin(BOB, meta.Unlink(1, b"a"))
     assert not coherence.is_free(change)
     cluster.do(EXCHANGE)
-    promises.end(ANN)
+    leases.end(ANN)
     await coherence.wait_free(change)
     assert files[b"b"] in change.inodes
-    promises.promise(ANN, (files[b"a"],))
-    assert not promises.promise(ANN, (files[b"b"],)), "it is marked"
+    leases.lease(ANN, (files[b"a"],))
+    assert not leases.lease(ANN, (files[b"b"],)), "it is marked"
     coherence.end(change)
-    assert promises.promise(ANN, (files[b"b"],))
+    assert leases.lease(ANN, (files[b"b"],))
 
 
-async def test_what_is_found_later_is_recalled_as_well(cluster, coherence, files, promises):
-    promises.promise(ANN, (1,))
+async def test_what_is_found_later_is_recalled_as_well(cluster, coherence, files, leases):
+    leases.lease(ANN, (1,))
     change = coherence.begin(BOB, meta.Unlink(1, b"a"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(coherence.wait_free, change)
         await trio.testing.wait_all_tasks_blocked()
-        promises.promise(ANN, (files[b"b"],))
+        leases.lease(ANN, (files[b"b"],))
         cluster.do(EXCHANGE)
         for at in (1, files[b"b"]):
-            (out,) = promises.pending(BOB, (at,))
-            promises.complete(out)
+            (out,) = leases.pending(BOB, (at,))
+            leases.complete(out)
             await trio.testing.wait_all_tasks_blocked()
-    assert promises.count == 0
+    assert leases.count == 0
 
 
-def test_a_change_that_is_disowned_is_nobodys(coherence, files, promises):
+def test_a_change_that_is_disowned_is_nobodys(coherence, files, leases):
     change = coherence.begin(ANN, meta.SetAttributes(files[b"a"], mode=0o600))
-    assert promises.promise(ANN, (files[b"a"],))
+    assert leases.lease(ANN, (files[b"a"],))
     coherence.detach(change)
-    assert not promises.promise(ANN, (files[b"a"],))
+    assert not leases.lease(ANN, (files[b"a"],))
     assert not coherence.is_free(change), "not even the session of which it was"
     coherence.end(change)
-    assert promises.promise(ANN, (files[b"a"],))
+    assert leases.lease(ANN, (files[b"a"],))
 
 
-async def test_who_empties_a_directory_waits_for_others_twice(cluster, coherence, promises):
+async def test_who_empties_a_directory_waits_for_others_twice(cluster, coherence, leases):
     inodes = [cluster.file(b"%02d" % number) for number in range(20)]
-    promises.promise(ANN, inodes)
+    leases.lease(ANN, inodes)
     waits = 0
     for number in range(20):
         change = coherence.begin(BOB, meta.Unlink(1, b"%02d" % number))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(coherence.wait_free, change)
             await trio.testing.wait_all_tasks_blocked()
-            for out in promises.pending(BOB, inodes):
+            for out in leases.pending(BOB, inodes):
                 waits += 1
                 assert number or out.inodes == (inodes[0],), "one name may be all"
-                promises.complete(out)
+                leases.complete(out)
         cluster.do(change.change)
         coherence.end(change)
     assert waits == 2
 
 
-async def test_what_others_write_is_not_recalled_ahead(cluster, coherence, promises):
+async def test_what_others_write_is_not_recalled_ahead(cluster, coherence, leases):
     inodes = [cluster.file(b"%d" % number) for number in range(4)]
-    promises.promise(ANN, inodes[:3])
-    promises.claim(ANN, inodes[3])
+    leases.lease(ANN, inodes[:3])
+    leases.claim(ANN, inodes[3])
     for number in range(2):
         change = coherence.begin(BOB, meta.Unlink(1, b"%d" % number))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(coherence.wait_free, change)
             await trio.testing.wait_all_tasks_blocked()
-            (out,) = promises.pending(BOB, inodes)
-            promises.complete(out)
+            (out,) = leases.pending(BOB, inodes)
+            leases.complete(out)
         cluster.do(change.change)
         coherence.end(change)
     assert set(out.inodes) == {inodes[1], inodes[2]}

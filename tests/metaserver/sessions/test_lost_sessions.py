@@ -18,7 +18,7 @@ async def test_others_run_while_it_is_looked_up_what_it_had_alone(nursery):
 
     nursery.start_soon(count)
     sessions = SimpleNamespace(
-        promises=SimpleNamespace(exclusive_to=lambda session: range(INODES)),
+        leases=SimpleNamespace(exclusive_to=lambda session: range(INODES)),
         _state=SimpleNamespace(overwritten_in=lambda session: [], handles_of=lambda inode: []),
     )
     await SessionManager._suspect_its_chunks(sessions, 1)

@@ -3,13 +3,13 @@
 import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages import meta
+from tidefs.fs.messages.leases import Claim
 from tidefs.fs.messages.modlog import BeginLog
-from tidefs.fs.messages.promises import Claim
 from tidefs.fs.messages.volumes import Settings, SetVolume
 
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from ..promisee import Promisee
-from .test_promises_failover import restart
+from .test_leases_failover import restart
 from .test_recalls import Task, kept_waiting, mode
 
 
@@ -25,7 +25,7 @@ async def directory(client, name):
 
 async def missing_and_living(server):
     """Ann has promises and changes that nobody knows. Bob has a directory for himself."""
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     await ann.change(BeginLog(0))
     mine = await directory(bob, "bob")
     assert await bob.claim(mine)
@@ -39,9 +39,9 @@ async def test_who_holds_all_of_it_goes_on(server, nursery):
     request = meta.Create(mine, b"new", Kind.FILE, 0o644, 0, 0, 0, True, False)
     made = await bob.change(request)
     inode = made.attributes.inode
-    assert made.promised
+    assert made.leased
     assert (await bob.call(meta.Lookup(mine, b"new"))).attributes.inode == inode
-    assert (await bob.call(meta.ReadDirectory(mine, 0, 10))).promised
+    assert (await bob.call(meta.ReadDirectory(mine, 0, 10))).leased
     assert await bob.claim(inode)
     await bob.change(mode(inode, 0o600))
     await bob.change(mode(mine, 0o700))
@@ -66,7 +66,7 @@ async def test_what_the_missing_one_may_know_is_neither_changed_nor_told(server,
 
 
 async def test_a_name_in_ones_own_directory_may_lead_to_what_another_one_has(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     await ann.change(BeginLog(0))
     mine = await directory(bob, "bob")
     shared = await bob.create("file", parent=mine)
@@ -85,7 +85,7 @@ async def test_a_name_in_ones_own_directory_may_lead_to_what_another_one_has(ser
 
 
 async def test_settings_of_a_volume_wait_though_its_root_is_held(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     assert await bob.claim(1)
     await restart(server)
     await bob.resume(claims=[1])
@@ -101,10 +101,10 @@ async def test_what_is_new_is_recalled_from_who_has_it(server, nursery):
     inode = await bob.create("new", parent=mine)
     assert await bob.claim(inode)
     bob.holds_back = True
-    eve = await Promisee.begin(server)
+    eve = await LeaseHolder.begin(server)
     reading = Task(nursery, eve.call, meta.GetAttributes(inode))
     await until(lambda: bob.recalled)
     await kept_waiting(reading, server)
     assert bob.recalled == [[inode]]
     bob.answer_all()
-    assert (await reading.over()).promised
+    assert (await reading.over()).leased

@@ -8,9 +8,9 @@ from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.meta import Commit, NewChunk, Unlink
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.replicated_limits import CHUNKS_DROPPED_MAX
+from tidefs.metaserver.sessions.leases import Leases
 from tidefs.metaserver.sessions.open_files import OpenFiles
 from tidefs.metaserver.sessions.orphan_reaper import RETRY_MS, OrphanReaper
-from tidefs.metaserver.sessions.promises import Promises
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped, Orphaned
 from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
@@ -90,7 +90,7 @@ def driver(cluster):
 
 @pytest.fixture
 async def reaper(cluster, driver, opens, nursery, autojump_clock):
-    made = OrphanReaper(cluster.state, driver, opens, Promises(), lambda: 0)
+    made = OrphanReaper(cluster.state, driver, opens, Leases(), lambda: 0)
     driver.orphaned = made.orphaned
     nursery.start_soon(made.run)
     return made
@@ -135,7 +135,7 @@ async def test_a_file_goes_that_is_closed_while_others_are_deleted(cluster, driv
     assert cluster.state.orphans() == []
 
 
-async def test_a_file_goes_when_there_is_room_for_the_entry(cluster, driver, reaper):
+async def test_a_file_goes_when_there_is_space_for_the_entry(cluster, driver, reaper):
     def refuse():
         raise TideError(Code.NO_SPACE, "the log is full")
 

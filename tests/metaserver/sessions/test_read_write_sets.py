@@ -8,7 +8,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHUNK_BYTES, LOCK_END
-from tidefs.fs.messages import access, locks, meta, modlog, promises, quotas, snapshots, volumes
+from tidefs.fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, volumes
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.trash import Restore, RestoreEntries
 from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
@@ -209,14 +209,14 @@ def test_each_read_says_what_it_asks_about():
 
 
 def test_each_reply_that_can_be_promised_says_what_it_tells():
-    promised = {
+    leased = {
         value
-        for value in (*vars(meta).values(), *vars(promises).values())
+        for value in (*vars(meta).values(), *vars(leases).values())
         if isinstance(value, type)
         and issubclass(value, msgspec.Struct)
-        and "promised" in value.__struct_fields__
+        and "leased" in value.__struct_fields__
     }
-    assert set(REPLY_SETS) == promised
+    assert set(REPLY_SETS) == leased
 
 
 def grow(cluster):

@@ -10,17 +10,17 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
+from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
 from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
-from tidefs.fs.messages.promises import Claim, ClaimFree, Confirm
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from tidefs.fs.process.config import Duration
 from tidefs.metaserver.sessions import recalls as recalls_module
 from tidefs.metaserver.sessions import session_manager
-from tidefs.metaserver.sessions.promises import Promises
+from tidefs.metaserver.sessions.leases import Leases
 
-from ..live import PATIENCE_S, Metaserver, until
-from ..promisee import Promisee
+from ..lease_holder import LeaseHolder
+from ..live import TIMEOUT_S, Metaserver, until
 from ..service.test_requests import refused, step
 
 
@@ -70,10 +70,10 @@ async def kept_waiting(task, server):
 
 
 async def test_what_is_told_is_promised_to_who_wants_it(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     nobody = await server.connect()
     made = await ann.change(meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
-    assert made.promised
+    assert made.leased
     inode = made.attributes.inode
     for question in (
         meta.Lookup(1, b"file"),
@@ -81,23 +81,23 @@ async def test_what_is_told_is_promised_to_who_wants_it(server):
         meta.ReadDirectory(1, 0, 10),
         meta.GetContent(inode, 0),
     ):
-        assert (await ann.call(question)).promised
-        assert not (await bob.call(question)).promised
-        assert not (await nobody.call(question)).promised
-    assert (await ann.call(meta.Open(inode, 0))).promised
-    assert not (await bob.call(meta.Open(inode, 0))).promised
+        assert (await ann.call(question)).leased
+        assert not (await bob.call(question)).leased
+        assert not (await nobody.call(question)).leased
+    assert (await ann.call(meta.Open(inode, 0))).leased
+    assert not (await bob.call(meta.Open(inode, 0))).leased
     assert (await metrics(server))["promises_held"] == 2, "the file and the root"
-    assert not (await bob.change(mode(inode, 0o600))).promised
+    assert not (await bob.change(mode(inode, 0o600))).leased
 
 
 async def test_many_are_promised_anew_at_once(server):
     """But for what is gone, or another one has for himself."""
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inodes = [await ann.create(name) for name in ("a", "b", "c")]
     assert await bob.claim(inodes[1])
     await ann.resume()
     found = await ann.call(Confirm([*inodes, 99]))
-    assert found.promised
+    assert found.leased
     assert [attributes.inode for attributes in found.attributes] == [inodes[0], inodes[2]]
     await bob.change(mode(inodes[2], 0o600))
     assert ann.recalled[-1] == [inodes[2]]
@@ -105,12 +105,12 @@ async def test_many_are_promised_anew_at_once(server):
 
 async def test_what_is_free_is_claimed_at_once(server):
     """And nobody is asked to give up anything."""
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inodes = [await ann.create(name) for name in ("a", "b", "c")]
     await ann.resume()
-    assert (await bob.call(meta.GetAttributes(inodes[1]))).promised
+    assert (await bob.call(meta.GetAttributes(inodes[1]))).leased
     found = await ann.call(ClaimFree([*inodes, 99]))
-    assert found.promised
+    assert found.leased
     assert [attributes.inode for attributes in found.attributes] == [inodes[0], inodes[2]]
     assert bob.recalled == []
     ann.recalled.clear()
@@ -119,7 +119,7 @@ async def test_what_is_free_is_claimed_at_once(server):
 
 
 async def test_what_another_one_appends_to_is_not_free(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("log")
     await ann.resume()
     turn = SetLock(inode, LockKind.APPEND, 1, True, 0, LOCK_END, False, 1)
@@ -131,13 +131,13 @@ async def test_what_another_one_appends_to_is_not_free(server):
 
 
 async def test_steps_of_compounds_and_old_answers_promise_nothing(server):
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     create = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
     inode = (await ann.change(create)).attributes.inode
     again = await ann.change(create, sequence=1)
     assert again.attributes.inode == inode
-    assert not again.promised
-    bob = await Promisee.begin(server)
+    assert not again.leased
+    bob = await LeaseHolder.begin(server)
     found = await bob.call(meta.Compound([step(meta.Lookup(1, b"file"))]))
     assert found.outcomes[0].fields[2] is False
     await ann.change(mode(inode, 0o600))
@@ -145,20 +145,20 @@ async def test_steps_of_compounds_and_old_answers_promise_nothing(server):
 
 
 async def test_a_session_that_is_over_is_promised_nothing(server):
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     await ann.call(meta.CloseSession(ann.session))
     assert (await metrics(server))["promises_held"] == 0
-    assert not (await ann.call(meta.GetAttributes(inode))).promised
+    assert not (await ann.call(meta.GetAttributes(inode))).leased
 
 
 async def test_what_is_reaped_is_forgotten(server):
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     await ann.create("file")
     await ann.change(meta.Unlink(1, b"file"))
 
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while (await metrics(server))["promises_held"] != 1:
             await trio.lowlevel.checkpoint()
     assert ann.recalled == []
@@ -168,41 +168,41 @@ async def test_what_is_reaped_is_forgotten(server):
 
 
 async def test_a_change_waits_for_who_was_promised_otherwise(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await until(lambda: ann.held_back)
     assert ann.recalled == [[inode]]
     node = await ann.call(meta.GetAttributes(inode))
-    assert (node.attributes.mode, node.promised) == (0o644, False)
+    assert (node.attributes.mode, node.leased) == (0o644, False)
     await kept_waiting(change, server)
     ann.answer_all()
     assert (await change.over()).attributes.mode == 0o600
-    assert (await ann.promised(inode)).mode == 0o600
+    assert (await ann.leased(inode)).mode == 0o600
     told = await metrics(server)
     assert (told["recalls_sent_total"], told["recalls_answered_total"]) == (1, 1)
     assert told["recalls_waiting"] == 0
 
 
 async def test_what_was_recalled_is_not_recalled_again(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     for bits in (0o600, 0o640):
         await bob.change(mode(inode, bits))
     assert ann.recalled == [[inode]]
-    await ann.promised(inode)
+    await ann.leased(inode)
     await bob.change(mode(inode, 0o600))
     assert ann.recalled == [[inode]] * 2
 
 
 async def test_ones_own_changes_recall_nothing(server):
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
-    await ann.promised(inode)
-    assert (await ann.change(mode(inode, 0o600))).promised
+    await ann.leased(inode)
+    assert (await ann.change(mode(inode, 0o600))).leased
     bob = await server.client()
     await ann.change(meta.Rename(1, b"file", 1, b"name", 0))
     assert ann.recalled == []
@@ -211,21 +211,21 @@ async def test_ones_own_changes_recall_nothing(server):
 
 
 async def test_what_fails_recalls_nothing(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     await ann.call(meta.ReadDirectory(1, 0, 10))
     await refused(Code.NO_ENTRY, bob.change(meta.Unlink(1, b"x")))
     assert ann.recalled == []
 
 
 async def test_what_fails_only_after_the_recall_fails(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     unlink = Task(nursery, refused, Code.NO_ENTRY, bob.change(meta.Unlink(1, b"file")))
     await until(lambda: ann.held_back)
     await ann.change(meta.Unlink(1, b"file"))
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while (await ann.call(meta.GetSpace())).inodes > 1:  # it is reaped, by one more entry
             await trio.lowlevel.checkpoint()
     logged = (await metrics(server))["log_last_index"]
@@ -238,23 +238,23 @@ async def test_what_fails_only_after_the_recall_fails(server, nursery):
 
 
 async def test_nothing_is_promised_while_another_changes_it(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await until(lambda: len(server.disk.syncs) > before)
-    assert not (await ann.call(meta.GetAttributes(inode))).promised
-    assert not (await ann.call(meta.ReadDirectory(1, 0, 10))).promised
-    assert (await bob.call(meta.GetAttributes(inode))).promised
-    assert (await ann.call(meta.GetAttributes(1))).promised
+    assert not (await ann.call(meta.GetAttributes(inode))).leased
+    assert not (await ann.call(meta.ReadDirectory(1, 0, 10))).leased
+    assert (await bob.call(meta.GetAttributes(inode))).leased
+    assert (await ann.call(meta.GetAttributes(1))).leased
     server.disk.sync_gate.set()
-    assert (await change.over()).promised
-    assert (await ann.promised(inode)).mode == 0o600
+    assert (await change.over()).leased
+    assert (await ann.leased(inode)).mode == 0o600
 
 
 async def test_a_reply_is_promised_only_if_nobody_else_changes_what_it_tells(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
     made = []
@@ -266,16 +266,16 @@ async def test_a_reply_is_promised_only_if_nobody_else_changes_what_it_tells(ser
     await peer.call(meta.GetAttributes(1))
     server.disk.sync_gate.set()
     first, second = [await one.over() for one in made]
-    assert (first.promised, second.promised) == (False, True), "bob's was under way when ann's was"
+    assert (first.leased, second.leased) == (False, True), "bob's was under way when ann's was"
 
 
 async def test_changes_that_cross_wait_for_nothing_but_answers(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     one, two = await ann.create("one"), await ann.create("two")
-    await ann.promised(one)
-    await bob.promised(two)
-    await bob.promised(one)
-    await ann.promised(two)
+    await ann.leased(one)
+    await bob.leased(two)
+    await bob.leased(one)
+    await ann.leased(two)
     ann.holds_back = bob.holds_back = True
     changes = [
         Task(nursery, ann.change, mode(two, 0o600)),
@@ -291,15 +291,15 @@ async def test_changes_that_cross_wait_for_nothing_but_answers(server, nursery):
 
 
 async def test_names_that_moved_meanwhile_are_looked_at_again(server, nursery):
-    ann, bob, carl = [await Promisee.begin(server) for _ in range(3)]
+    ann, bob, carl = [await LeaseHolder.begin(server) for _ in range(3)]
     await bob.create("x")
     other = await bob.create("y")
-    await ann.promised(1)
+    await ann.leased(1)
     ann.holds_back = carl.holds_back = True
     unlink = Task(nursery, bob.change, meta.Unlink(1, b"x"))
     await until(lambda: ann.held_back)
     await ann.change(meta.Rename(1, b"y", 1, b"x", 0))
-    await carl.promised(other)
+    await carl.leased(other)
     ann.answer_all()
     await until(lambda: carl.held_back)
     assert carl.recalled == [[other]]
@@ -309,9 +309,9 @@ async def test_names_that_moved_meanwhile_are_looked_at_again(server, nursery):
 
 
 async def test_a_repetition_of_a_change_that_waits_waits_with_it(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     change = mode(inode, 0o600)
     tasks = [Task(nursery, functools.partial(bob.change, sequence=2), change) for _ in range(2)]
@@ -324,9 +324,9 @@ async def test_a_repetition_of_a_change_that_waits_waits_with_it(server, nursery
 
 
 async def test_a_change_in_a_compound_waits_as_well(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     compound = meta.Compound([step(mode(inode, 0o600)), step(meta.GetAttributes(inode))])
     found = Task(nursery, bob.change, compound)
@@ -340,24 +340,24 @@ async def test_a_change_in_a_compound_waits_as_well(server, nursery):
 
 
 async def test_who_is_gone_is_waited_for_until_it_resumes(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.peer.close("gone")
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await kept_waiting(change, server)
     await ann.resume()
     await change.over()
     assert ann.recalled == []
-    await ann.promised(inode)
+    await ann.leased(inode)
     await bob.change(mode(inode, 0o640))
     assert ann.recalled == [[inode]], "on the new connection"
 
 
 async def test_who_goes_while_it_is_recalled_is_waited_for(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await until(lambda: ann.held_back)
@@ -397,9 +397,9 @@ async def hasty(tmp_path, nursery):
 
 
 async def test_who_never_comes_back_is_waited_for_as_long_as_its_lease(hasty):
-    ann, bob = await Promisee.begin(hasty), await hasty.client()
+    ann, bob = await LeaseHolder.begin(hasty), await hasty.client()
     inode = await ann.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.peer.close("gone")
     async with kept_alive(bob):
         await bob.change(mode(inode, 0o600))
@@ -410,9 +410,9 @@ async def test_who_never_comes_back_is_waited_for_as_long_as_its_lease(hasty):
 
 
 async def test_who_lives_and_does_not_answer_is_ended(hasty):
-    ann, bob = await Promisee.begin(hasty), await hasty.client()
+    ann, bob = await LeaseHolder.begin(hasty), await hasty.client()
     inode = await ann.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
     async with kept_alive(ann, bob):
         began = trio.current_time()
@@ -424,9 +424,9 @@ async def test_who_lives_and_does_not_answer_is_ended(hasty):
 
 
 async def test_who_fails_to_answer_begins_anew(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.fails = True
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await until(lambda: ann.peer.closed)
@@ -437,23 +437,23 @@ async def test_who_fails_to_answer_begins_anew(server, nursery):
 
 async def test_a_change_of_before_a_resumption_is_somebody_elses(server, nursery):
     """Its answer went to the old connection, and may never be asked for again."""
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
     nursery.start_soon(refused, Code.DISCONNECTED, ann.change(mode(inode, 0o600)))
     await until(lambda: len(server.disk.syncs) > before)
     await ann.resume()
-    assert not (await ann.call(meta.GetAttributes(inode))).promised
+    assert not (await ann.call(meta.GetAttributes(inode))).leased
     again = Task(nursery, functools.partial(ann.change, sequence=2), mode(inode, 0o600))
     await kept_waiting(again, server)
     server.disk.sync_gate.set()
-    assert (await again.over()).promised
-    assert (await ann.promised(inode)).mode == 0o600
+    assert (await again.over()).leased
+    assert (await ann.leased(inode)).mode == 0o600
 
 
 async def test_what_somebody_made_beforehand_is_his_alone_from_the_start(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     request = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
     made = Made(request.METHOD, unpack(pack(request)), 5, inode=log.first)
@@ -464,7 +464,7 @@ async def test_what_somebody_made_beforehand_is_his_alone_from_the_start(server)
 
 async def test_what_has_a_quota_is_not_changed_beforehand(server):
     """A new quota is heard of by who has something alone."""
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     assert not (await ann.call(Claim(1))).limited
     assert ann.recalled == []
     await bob.change(SetVolume(1, Settings(inodes_max=100)))
@@ -478,36 +478,36 @@ async def test_what_has_a_quota_is_not_changed_beforehand(server):
 # --- the bound -----------------------------------------------------------------------------------
 
 
-async def test_the_oldest_promises_make_room(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(session_manager, "Promises", lambda: Promises(most=4))
-    monkeypatch.setattr(recalls_module, "PROMISES_RECALLED_AT_ONCE", 2)
+async def test_the_oldest_promises_make_space(tmp_path, nursery, monkeypatch):
+    monkeypatch.setattr(session_manager, "Leases", lambda: Leases(most=4))
+    monkeypatch.setattr(recalls_module, "LEASES_RECALLED_AT_ONCE", 2)
     server = await Metaserver(tmp_path, nursery).start()
-    bob, ann = await server.client(), await Promisee.begin(server)
+    bob, ann = await server.client(), await LeaseHolder.begin(server)
     inodes = [await bob.create(f"file{number}") for number in range(6)]
     for inode in inodes[:4]:
-        await ann.promised(inode)
+        await ann.leased(inode)
     assert ann.recalled == []
-    await ann.promised(inodes[4])
+    await ann.leased(inodes[4])
     await until(lambda: ann.recalled == [inodes[:2]])
     assert (await metrics(server))["promises_held"] == 3
     for inode in inodes[:4]:
         assert await ann.claim(inode)
     assert ann.recalled[1:] == [inodes[2:4], [inodes[4], inodes[0]]], "also what is held alone"
-    assert (await ann.call(meta.GetAttributes(inodes[5]))).promised
+    assert (await ann.call(meta.GetAttributes(inodes[5]))).leased
 
 
 # --- locks ---------------------------------------------------------------------------------------
 
 
 async def test_a_lock_recalls_what_is_held_alone_and_nothing_else(server):
-    ann, bob, carl = await Promisee.begin(server), await server.client(), await server.client()
+    ann, bob, carl = await LeaseHolder.begin(server), await server.client(), await server.client()
     inode = await bob.create("file")
 
     def lock(*, exclusive):
         kind = locks.LockKind.RANGE
         return locks.SetLock(inode, kind, 1, exclusive, 0, LOCK_END, False, 1)
 
-    await ann.promised(inode)
+    await ann.leased(inode)
     await bob.change(lock(exclusive=False))
     assert ann.recalled == []
     assert await ann.claim(inode)
@@ -517,8 +517,8 @@ async def test_a_lock_recalls_what_is_held_alone_and_nothing_else(server):
 
 async def test_who_was_told_that_its_session_is_over_changes_nothing_more_in_it(server, nursery):
     """It may have done the same anew, in its next session."""
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
-    await ann.promised(1)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
+    await ann.leased(1)
     ann.holds_back = True
     nursery.start_soon(refused, Code.DISCONNECTED, bob.create("made"))
     await until(lambda: ann.held_back)

@@ -7,22 +7,22 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.process.config import Duration
 from tidefs.metaserver.replication.driver import Driver
-from tidefs.metaserver.sessions.leases import Leases
+from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.entries import SetSessionLease
 
-from ..live import PATIENCE_S, Metaserver
-from ..promisee import Promisee
+from ..lease_holder import LeaseHolder
+from ..live import TIMEOUT_S, Metaserver
 from .test_recalls import kept_alive
 
 MS = 10**6
 
 
 def test_no_session_expires_within_a_lease_that_was_told_before():
-    leases = Leases(1_000, earlier_ms=10_000, now_ns=0)
-    leases.renew(1, 0)
-    assert leases.expire(10_149 * MS) == []
-    assert leases.next_deadline_ns() == 10_150 * MS
-    assert leases.expire(10_150 * MS) == [1]
+    session_leases = SessionLeases(1_000, earlier_ms=10_000, now_ns=0)
+    session_leases.renew(1, 0)
+    assert session_leases.expire(10_149 * MS) == []
+    assert session_leases.next_deadline_ns() == 10_150 * MS
+    assert session_leases.expire(10_150 * MS) == [1]
 
 
 async def known(server):
@@ -46,13 +46,13 @@ async def test_the_next_leader_knows_what_was_told(tmp_path, nursery, before_ms,
     assert await known(server) == 1_500
     await trio.sleep(0.5)  # longer than the short lease
     await client.resume()
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while await known(server) != after_ms:
             pass
 
 
 @pytest.fixture
-def no_room_for_leases(monkeypatch):
+def no_space_for_leases(monkeypatch):
     """A disk that is too full to log a longer lease."""
     perform = Driver.perform
 
@@ -64,33 +64,33 @@ def no_room_for_leases(monkeypatch):
     monkeypatch.setattr(Driver, "perform", perform_on_full_disk)
 
 
-@pytest.mark.usefixtures("no_room_for_leases")
-async def test_a_longer_lease_waits_for_room_to_note_it(tmp_path, nursery):
+@pytest.mark.usefixtures("no_space_for_leases")
+async def test_a_longer_lease_waits_for_space_to_note_it(tmp_path, nursery):
     """A full disk keeps nobody from leading, with the lease that is known."""
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(1_500)).start()
     assert await known(server) == 1_500
     client = await server.client()
     await server.stop()
     server.config = msgspec.structs.replace(server.config, session_lease=Duration(9_000))
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await server.start()
         await client.resume()
         assert (await client.call(meta.KeepAlive(client.session))).lease_ms == 1_500
 
 
-@pytest.mark.usefixtures("no_room_for_leases")
+@pytest.mark.usefixtures("no_space_for_leases")
 async def test_a_recall_is_given_no_longer_than_the_lease_in_force(tmp_path, nursery):
     """The configured one is longer, and was not told to any session."""
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(500)).start()
     assert await known(server) == 500
     await server.stop()
-    configured = Duration(2_000 * PATIENCE_S)
+    configured = Duration(2_000 * TIMEOUT_S)
     server.config = msgspec.structs.replace(server.config, session_lease=configured)
     await server.start()
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     ann.holds_back = True
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         async with kept_alive(ann, bob):
             await bob.change(meta.SetAttributes(inode, mode=0o600))

@@ -3,8 +3,8 @@
 import pytest
 from tidefs.fs.messages import meta
 
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver
-from ..promisee import Promisee
 
 
 @pytest.fixture
@@ -13,16 +13,16 @@ async def server(tmp_path, nursery):
 
 
 async def test_the_end_of_the_first_one_takes_nothing_from_the_second(server):
-    ann = await Promisee.begin(server)
+    ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     first = ann.session
-    opened = await ann.peer.call(meta.OpenSession(b"n" * 16, "here", 1, promises=True))
+    opened = await ann.peer.call(meta.OpenSession(b"n" * 16, "here", 1, leases=True))
     ann.session, ann.sequence = opened.session, 0
     await ann.call(meta.CloseSession(first))
-    assert await ann.promised(inode)
-    bob = await Promisee.begin(server)
+    assert await ann.leased(inode)
+    bob = await LeaseHolder.begin(server)
     await bob.change(meta.SetAttributes(inode, mode=0o600))
     assert ann.recalled == [[inode]]
     ann.peer.close("gone")
     await bob.call(meta.CloseSession(bob.session))
-    assert (await (await Promisee.begin(server)).promised(inode)).mode == 0o600
+    assert (await (await LeaseHolder.begin(server)).leased(inode)).mode == 0o600

@@ -175,7 +175,7 @@ def test_xattrs_that_cannot_be(cluster):
         cluster.state.xattr_names(99)
 
 
-def test_room_for_xattrs(cluster):
+def test_space_for_xattrs(cluster):
     file = cluster.file()
     cluster.do(SetXattr(file, b"user.a", bytes(65536), 0))
     cluster.do(SetXattr(file, b"user.a", bytes(65536), 0))

@@ -15,9 +15,9 @@ from tidefs.fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
+from tidefs.metaserver.sessions.leases import Leases
 from tidefs.metaserver.sessions.open_files import OpenFiles
 from tidefs.metaserver.sessions.orphan_reaper import OrphanReaper
-from tidefs.metaserver.sessions.promises import Promises
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
@@ -210,7 +210,7 @@ def test_the_check_finds_damage(new_cluster, damage):
 async def test_the_leader_deletes_it(cluster, long, nursery, autojump_clock):
     """Also what an earlier one has left."""
     cluster.do(SetAttributes(long, size=0))
-    reaper = OrphanReaper(cluster.state, FakeDriver(cluster), OpenFiles(), Promises(), lambda: 0)
+    reaper = OrphanReaper(cluster.state, FakeDriver(cluster), OpenFiles(), Leases(), lambda: 0)
     nursery.start_soon(reaper.run)
     await trio.sleep(2)
     assert not cluster.state.tables.chunks.has_detached()

@@ -55,14 +55,14 @@ def busy_log(cluster):
     cluster.do(MakeDirectory(1, b"dir", 0o755, 0, 0))
     cluster.do(Rename(1, b"f1", 1, b"dir2", 0))
     cluster.do(Link(4, 1, b"n" * 255))
-    folder = cluster.do(MakeDirectory(1, b"shared", 0o2777, 0, 0, 0o022)).attributes.inode
-    cluster.do(SetXattr(folder, acl.DEFAULT, acl.encode(NAMED), 0))
+    directory = cluster.do(MakeDirectory(1, b"shared", 0o2777, 0, 0, 0o022)).attributes.inode
+    cluster.do(SetXattr(directory, acl.DEFAULT, acl.encode(NAMED), 0))
     for linkable in (False, True):
-        unnamed = cluster.do(CreateUnnamed(folder, 0o666, 0, 0, 0o022, linkable)).attributes
-    cluster.do(Link(unnamed.inode, folder, b"named"))
+        unnamed = cluster.do(CreateUnnamed(directory, 0o666, 0, 0, 0o022, linkable)).attributes
+    cluster.do(Link(unnamed.inode, directory, b"named"))
     cluster.do(SetAttributes(unnamed.inode, mode=0o4600))
     cluster.do(SetAttributes(unnamed.inode, kill_privileges=True))
-    cluster.do(Rename(folder, b"named", 1, b"renamed", int(RenameFlags.WHITEOUT)))
+    cluster.do(Rename(directory, b"named", 1, b"renamed", int(RenameFlags.WHITEOUT)))
     cluster.do(NoteReadings([Reading(unnamed.inode, unnamed.change, cluster.now)]))
     cluster.refused(Unlink(1, b"dir"))
     for name in (b"f3", b"f4", b"f5"):

@@ -19,7 +19,7 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import connect, no_requests
 from tidefs.tests.patient_clock import PatientClock
 
-from ..live import CLUSTER, PATIENCE_S, Metaserver, eventually
+from ..live import CLUSTER, TIMEOUT_S, Metaserver, eventually
 from ..sessions.test_recalls import kept_alive
 
 OLD = b"old" * KIB
@@ -30,18 +30,18 @@ BEHIND = 20 * KIB
 class House:
     """One metaserver, one chunkserver, and writers by hand."""
 
-    def __init__(self, folder, nursery):
+    def __init__(self, directory, nursery):
         self.nursery = nursery
         self.meta = Metaserver(
-            folder,
+            directory,
             nursery,
             replicas=1,
             session_lease=Duration(300),
             chunkserver_dead=Duration(10_000),  # it may have to wait for a busy disk
             repair_after=Duration(10_000),
         )
-        self.address = f"unix:{folder}/chunk.sock"
-        data = folder / "chunks"
+        self.address = f"unix:{directory}/chunk.sock"
+        data = directory / "chunks"
         data.mkdir()
         self.config = ChunkserverConfig(
             cluster=CLUSTER,
@@ -144,7 +144,7 @@ async def small_file(client, content):
 
 
 async def placed(client, inode):
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         (place,) = await client.layout(inode, write=True)
     return place
 

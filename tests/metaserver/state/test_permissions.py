@@ -112,22 +112,22 @@ def test_removing_a_list(cluster):
 
 
 def test_what_may_have_lists(cluster):
-    file, folder = cluster.file(), directory(cluster)
+    file, subdirectory = cluster.file(), directory(cluster)
     link = cluster.do(MakeSymlink(1, b"link", b"to", 1, 2)).attributes.inode
     value = acl.encode(NAMED)
     assert cluster.refused(SetXattr(file, DEFAULT, value, 0)) == Code.ACCESS_DENIED
     assert cluster.refused(SetXattr(link, ACCESS, value, 0)) == Code.NOT_SUPPORTED
     assert cluster.refused(SetXattr(file, ACCESS, value[:-1], 0)) == Code.INVALID
-    assert cluster.refused(SetXattr(folder, DEFAULT, struct.pack("<I", 3), 0)) == Code.INVALID
-    mode = attributes(cluster, folder).mode
-    assert put(cluster, folder, DEFAULT, NAMED).mode == mode, "it is for others"
+    assert cluster.refused(SetXattr(subdirectory, DEFAULT, struct.pack("<I", 3), 0)) == Code.INVALID
+    mode = attributes(cluster, subdirectory).mode
+    assert put(cluster, subdirectory, DEFAULT, NAMED).mode == mode, "it is for others"
 
 
 @pytest.mark.parametrize("kind", [Kind.FILE, Kind.FIFO, Kind.SOCKET, Kind.CHARACTER_DEVICE])
 def test_what_is_made_inherits(cluster, kind):
-    folder = directory(cluster)
-    put(cluster, folder, DEFAULT, NAMED)
-    made = create(cluster, folder, 0o666, 0o077, kind)
+    subdirectory = directory(cluster)
+    put(cluster, subdirectory, DEFAULT, NAMED)
+    made = create(cluster, subdirectory, 0o666, 0o077, kind)
     assert made.mode == 0o640, "the list decides, the umask does not"
     assert acl.mode_bits(has(cluster, made.inode, ACCESS)) == 0o640
     assert has(cluster, made.inode, DEFAULT) is None
@@ -135,18 +135,18 @@ def test_what_is_made_inherits(cluster, kind):
 
 
 def test_a_directory_inherits_both(cluster):
-    folder = directory(cluster)
-    put(cluster, folder, DEFAULT, NAMED)
-    below = directory(cluster, b"below", folder, 0o777, 0o777)
+    subdirectory = directory(cluster)
+    put(cluster, subdirectory, DEFAULT, NAMED)
+    below = directory(cluster, b"below", subdirectory, 0o777, 0o777)
     assert has(cluster, below, DEFAULT) == NAMED
     assert has(cluster, below, ACCESS) == NAMED
     assert attributes(cluster, below).mode == 0o750
 
 
 def test_a_symbolic_link_inherits_nothing(cluster):
-    folder = directory(cluster)
-    put(cluster, folder, DEFAULT, NAMED)
-    link = cluster.do(MakeSymlink(folder, b"link", b"to", 1, 2)).attributes
+    subdirectory = directory(cluster)
+    put(cluster, subdirectory, DEFAULT, NAMED)
+    link = cluster.do(MakeSymlink(subdirectory, b"link", b"to", 1, 2)).attributes
     assert (link.mode, link.has_xattrs) == (0o777, False)
 
 
@@ -222,10 +222,10 @@ def test_a_mode_that_comes_with_the_owner_counts(cluster):
 
 
 def test_a_directory_keeps_its_group_bit(cluster):
-    folder = directory(cluster, mode=0o2775)
-    after = cluster.do(SetAttributes(folder, uid=7, gid=8)).attributes
+    subdirectory = directory(cluster, mode=0o2775)
+    after = cluster.do(SetAttributes(subdirectory, uid=7, gid=8)).attributes
     assert (after.uid, after.gid, after.mode) == (7, 8, 0o2775)
-    assert create(cluster, folder, 0o644).gid == 8
+    assert create(cluster, subdirectory, 0o644).gid == 8
 
 
 # --- files without a name --------------------------------------------------------------------
@@ -264,10 +264,10 @@ def test_one_that_may_not_get_a_name(cluster):
 
 
 def test_it_inherits_as_if_it_were_made_there(cluster):
-    folder = directory(cluster, mode=0o2777)
-    cluster.do(SetAttributes(folder, gid=9))
-    put(cluster, folder, DEFAULT, NAMED)
-    made = unnamed(cluster, folder, umask=0o777)
+    subdirectory = directory(cluster, mode=0o2777)
+    cluster.do(SetAttributes(subdirectory, gid=9))
+    put(cluster, subdirectory, DEFAULT, NAMED)
+    made = unnamed(cluster, subdirectory, umask=0o777)
     assert (made.gid, made.mode) == (9, 0o640)
     assert has(cluster, made.inode, ACCESS)
     assert cluster.refused(CreateUnnamed(made.inode + 1, 0, 0, 0, 0, True)) == Code.STALE_HANDLE

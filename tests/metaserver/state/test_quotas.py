@@ -82,7 +82,7 @@ def test_every_change_that_charges_an_owner_is_checked(cluster, owner):
         assert cluster.refused(*change) is Code.OVER_QUOTA, change
         assert f"{OwnerKind(owner.kind).name.lower()} {owner.id} in" in str(cluster.expected)
     with pytest.raises(TideError):
-        cluster.state.check_room(large)
+        cluster.state.check_space(large)
     session = cluster.session()
     begun = in_session(cluster, session, BeginLog(0))
     assert send(cluster, session, begun, 1, [create(b"a"), create(b"b", 7, 7)]) == [0]

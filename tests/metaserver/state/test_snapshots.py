@@ -354,7 +354,7 @@ def test_schedules(cluster):
     assert cluster.state.schedules() == []
 
 
-def test_files_that_come_and_go_between_snapshots_take_no_room(cluster):
+def test_files_that_come_and_go_between_snapshots_take_no_space(cluster):
     cluster.do(CreateSnapshot(1, b"before"))
     for number in range(20):
         file = cluster.file(b"%d" % number)

@@ -157,11 +157,11 @@ def test_every_version_of_a_name_is_listed_and_only_the_last_tree_is_restored(tr
 
 
 def test_the_index_names_what_was_deleted_in_pages(trash):
-    folder = trash.directory(b"folder")
+    subdirectory = trash.directory(b"folder")
     name = b"n" * 255
     for _ in range(120):
-        trash.file(name, folder)
-        trash.do(meta.Unlink(folder, name))
+        trash.file(name, subdirectory)
+        trash.do(meta.Unlink(subdirectory, name))
     (hour,) = hours(trash)
 
     def index(directory, cookie):

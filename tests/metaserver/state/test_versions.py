@@ -26,7 +26,7 @@ from tidefs.metaserver.state.entries import EndSession, Entry, RaiseVersion, Rea
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
-from tidefs.tests.metaserver.live import PATIENCE_S, Metaserver
+from tidefs.tests.metaserver.live import TIMEOUT_S, Metaserver
 from tidefs.tests.metaserver.state.test_determinism import busy_log
 from tidefs.tests.released import source
 from tidefs.tests.tidy.packages import ROOT
@@ -209,7 +209,7 @@ def test_numbers_that_members_agree_on_do_not_change():
 def test_operations_decide_by_no_other_numbers():
     """SESSION_LEASE_MS is told, and not kept."""
     state = ROOT / "metaserver" / "state"
-    paths = [path for room in ("operations", "tables") for path in (state / room).glob("*.py")]
+    paths = [path for space in ("operations", "tables") for path in (state / space).glob("*.py")]
     paths += [state / "locks" / f"{name}.py" for name in ("table", "wait_queue", "ranges")]
     found = {
         alias.name
@@ -228,7 +228,7 @@ async def test_a_new_cluster_of_one_has_the_newest_rules(tmp_path, nursery):
     async def version():
         return dict((await peer.call(GetMetrics())).values)["cluster_version"]
 
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while await version() < NEWEST:  # noqa: ASYNC110
             await trio.sleep(0.001)
     await server.stop()

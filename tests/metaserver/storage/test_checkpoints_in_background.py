@@ -25,10 +25,12 @@ async def test_members_make_theirs_in_turn(tmp_path, nursery):
     def indexes(member):
         """Of checkpoints, and of what was added to them."""
         disk = member.disk
-        folders = disk.names("checkpoints") if disk.exists("checkpoints") else []
-        names = [name for folder in folders for name in disk.names(f"checkpoints/{folder}")]
+        directories = disk.names("checkpoints") if disk.exists("checkpoints") else []
+        names = [
+            name for directory in directories for name in disk.names(f"checkpoints/{directory}")
+        ]
         added = [name.removeprefix("changes-") for name in names]
-        return [int(name) for name in [*folders, *added] if name.isdecimal()]
+        return [int(name) for name in [*directories, *added] if name.isdecimal()]
 
     async def made():
         return all(len(indexes(member)) >= 2 for member in group.up())
@@ -55,7 +57,7 @@ async def test_an_old_one_is_not_found_while_it_is_being_removed(monkeypatch):
     assert len(disk.names("checkpoints")) == 2
 
 
-async def test_there_may_be_none_to_make_room_of():
+async def test_there_may_be_none_to_make_space_of():
     assert await Checkpoints(FakeDisk(), "cluster").drop_spare() == 0
 
 

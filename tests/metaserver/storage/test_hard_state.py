@@ -50,7 +50,7 @@ async def test_what_was_stored_survives_a_crash():
     assert await load(disk.crash()) == HardState(6, 0)
 
 
-async def test_one_store_is_one_sync_and_needs_no_room():
+async def test_one_store_is_one_sync_and_needs_no_space():
     disk = await stored(HardState(1, 1))
     file = await HardStateFile.open(disk)
     disk.capacity_bytes = disk.used_bytes
@@ -174,7 +174,7 @@ class CopyOnWriteDisk(FakeDisk):
         return file
 
 
-async def test_a_member_that_cannot_store_its_vote_waits_for_room(nursery, autojump_clock, caplog):
+async def test_a_member_that_cannot_store_its_vote_waits_for_space(nursery, autojump_clock, caplog):
     driver = await start_one(disk := CopyOnWriteDisk(), FakeClock())
     disk.full = True
     nursery.start_soon(driver.run)

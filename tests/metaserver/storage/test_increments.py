@@ -39,9 +39,9 @@ async def with_changes(nursery, server: Server) -> Server:
 def parts(disk) -> list[str]:
     """The checkpoints, and what was added to them."""
     return [
-        f"{folder}/{name}"
-        for folder in disk.names("checkpoints")
-        for name in disk.names(f"checkpoints/{folder}")
+        f"{directory}/{name}"
+        for directory in disk.names("checkpoints")
+        for name in disk.names(f"checkpoints/{directory}")
         if name != "manifest"
     ]
 
@@ -121,15 +121,15 @@ async def test_a_crash_while_changes_are_added(nursery):
         assert again.contents() == server.contents()
 
 
-async def test_changes_that_find_no_room_are_not_added(nursery, monkeypatch):
+async def test_changes_that_find_no_space_are_not_added(nursery, monkeypatch):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
     await server.fill("b", 200)
     server.disk.capacity_bytes = server.disk.used_bytes
     assert not await server.upkeep._add_changes(), "it knows before it begins"
-    room = server.upkeep._checkpoints.room()._replace(free_bytes=1 << 40)
-    monkeypatch.setattr(server.upkeep._checkpoints, "room", lambda: room)
+    space = server.upkeep._checkpoints.space()._replace(free_bytes=1 << 40)
+    monkeypatch.setattr(server.upkeep._checkpoints, "space", lambda: space)
     with pytest.raises(TideError) as caught:
         await server.upkeep._add_changes()
     assert caught.value.code is Code.NO_SPACE

@@ -12,7 +12,7 @@ from tidefs.metaserver.state.entries import Entry, FormatCluster
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.checkpoint import Checkpoints, _digest
-from tidefs.metaserver.storage.data_folder import configuration_of
+from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.hard_state import HardStateFile
 from tidefs.metaserver.storage.log import Log
 from tidefs.metaserver.storage.recovery import recover
@@ -72,14 +72,14 @@ async def make_member(disk: SteppedDisk) -> None:
 
 async def receive(disk: SteppedDisk, index: int, term: int) -> None:
     """What the snapshot's receiver leaves: the whole file."""
-    disk.make_folder("incoming")
-    await disk.sync_folder("")
+    disk.make_directory("incoming")
+    await disk.sync_directory("")
     store = MemoryStore(disk, state_at(entries(index, OLD_APPLIED + 1), index).tables.kv)
     await store.copy_to("incoming/state")
     file = disk.open("incoming/state")
     await file.sync()
     file.close()
-    await disk.sync_folder("incoming")
+    await disk.sync_directory("incoming")
 
 
 async def install(disk: SteppedDisk, stores, index: int, term: int) -> None:

@@ -169,7 +169,7 @@ def test_a_copy_is_made_while_it_is_written_to(tmp_path, monkeypatch, patched):
     again.close()
 
 
-def test_a_copy_that_finds_no_room_says_so(tmp_path):
+def test_a_copy_that_finds_no_space_says_so(tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     with open("/dev/full", "wb") as file, pytest.raises(TideError) as caught:
         kv.copy_of_now().write_to(file.fileno())
@@ -180,10 +180,10 @@ def test_a_copy_that_finds_no_room_says_so(tmp_path):
 def test_it_takes_the_address_space_that_there_is(tmp_path, monkeypatch):
     real, there_is = lmdb.open, 1 << 36
 
-    def scarce(folder, *, map_size, **options):
+    def scarce(directory, *, map_size, **options):
         if map_size > there_is:
-            raise lmdb.MemoryError(f"{folder}: Cannot allocate memory")
-        return real(folder, map_size=map_size, **options)
+            raise lmdb.MemoryError(f"{directory}: Cannot allocate memory")
+        return real(directory, map_size=map_size, **options)
 
     monkeypatch.setattr(lmdb, "open", scarce)
     kv = LmdbKeyValue(str(tmp_path))

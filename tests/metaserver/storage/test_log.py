@@ -27,7 +27,7 @@ async def read_all(log: Log) -> list[Record]:
     return found
 
 
-async def test_an_empty_folder_gives_an_empty_log():
+async def test_an_empty_directory_gives_an_empty_log():
     log = await open_log(FakeDisk())
     assert (log.first_index, log.last_index, log.last_term) == (1, 0, 0)
 

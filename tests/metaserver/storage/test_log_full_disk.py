@@ -80,27 +80,27 @@ async def fill(log: Log) -> int:
 
 
 @contextmanager
-def small_disk(folder, size: str):
+def small_disk(directory, size: str):
     """A file system of its own, mounted for a while."""
-    folder.mkdir()
+    directory.mkdir()
     found = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(folder)], check=False
+        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)], check=False
     )
     if found.returncode:
         pytest.skip("mounting a tmpfs needs root")
     try:
-        yield folder
+        yield directory
     finally:
-        subprocess.run(["umount", str(folder)], check=True)
+        subprocess.run(["umount", str(directory)], check=True)
 
 
 @pytest.mark.parametrize("free_bytes", [MIB // 2, MIB + MIB // 8])
 async def test_no_segment_is_allocated_from_the_reserve(tmp_path, free_bytes):
     """Without it no file could be deleted any more. The log takes only what it writes."""
-    with small_disk(tmp_path / "disk", "8m") as folder:
-        disk = RealDisk(str(folder))
+    with small_disk(tmp_path / "disk", "8m") as directory:
+        disk = RealDisk(str(directory))
         with closing(await Log.open(disk, "cluster", segment_bytes=MIB)) as log:
-            (folder / "ballast").write_bytes(b"\1" * (disk.space().free_bytes - free_bytes))
+            (directory / "ballast").write_bytes(b"\1" * (disk.space().free_bytes - free_bytes))
             with pytest.raises(TideError, match="no space"):
                 await log.prepare()
             await log.append(batch(1, 22, size=50_000))
@@ -111,10 +111,10 @@ async def test_no_segment_is_allocated_from_the_reserve(tmp_path, free_bytes):
 
 
 async def test_on_a_real_disk_that_is_full(tmp_path):
-    with small_disk(tmp_path / "disk", "8m") as folder:
-        disk = RealDisk(str(folder))
+    with small_disk(tmp_path / "disk", "8m") as directory:
+        disk = RealDisk(str(directory))
         log = await Log.open(disk, "cluster", segment_bytes=MIB)
-        ballast = folder / "ballast"
+        ballast = directory / "ballast"
         ballast.write_bytes(b"\1" * (6 * MIB + MIB // 2))
         index = await fill(log)
         assert log.last_index == index - 1

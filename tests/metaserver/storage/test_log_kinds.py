@@ -210,7 +210,7 @@ def old_segment(first_index: int, last_index: int, term: int) -> bytes:
 
 def old_disk(*segments: tuple[int, int, int]) -> FakeDisk:
     disk = FakeDisk()
-    disk.make_folder("log")
+    disk.make_directory("log")
     for first, last, term in segments:
         disk.open(f"log/{first:020d}.log", create=True).write(0, [old_segment(first, last, term)])
     return disk

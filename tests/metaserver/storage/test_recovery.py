@@ -17,7 +17,7 @@ from tidefs.metaserver.replication.start import start_driver
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import FormatCluster
 from tidefs.metaserver.storage.checkpoint import Checkpoints
-from tidefs.metaserver.storage.data_folder import configuration_of
+from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.kv_lmdb import LmdbCopy
 from tidefs.metaserver.storage.recovery import Recovered, recover
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
@@ -33,7 +33,7 @@ BEGINNING = 3
 
 
 class BootDisk(RealDisk):
-    """A real folder on a machine that can be restarted."""
+    """A real directory on a machine that can be restarted."""
 
     boot = "first"
 
@@ -42,7 +42,7 @@ class BootDisk(RealDisk):
 
 
 class Server:
-    """A driver over a folder, in memory or on a real disk."""
+    """A driver over a directory, in memory or on a real disk."""
 
     started: "list[Server]" = []  # noqa: RUF012 - emptied after each test
 
@@ -105,10 +105,10 @@ def stop_all():
         server.stop()
 
 
-def on_disk(folder, boot="first") -> Server:
-    disk = BootDisk(str(folder))
+def on_disk(directory, boot="first") -> Server:
+    disk = BootDisk(str(directory))
     disk.boot = boot
-    return Server(disk, LmdbStores(disk, str(folder), CLUSTER))
+    return Server(disk, LmdbStores(disk, str(directory), CLUSTER))
 
 
 def in_memory(disk: FakeDisk) -> Server:
@@ -220,7 +220,7 @@ async def test_a_log_that_lost_its_end_is_refused(nursery):
     assert caught.value.code is Code.CORRUPT
 
 
-async def test_a_checkpoint_that_finds_no_room_leaves_everything_as_it_was(nursery):
+async def test_a_checkpoint_that_finds_no_space_leaves_everything_as_it_was(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 30)
     server.disk.capacity_bytes = server.disk.used_bytes
@@ -246,7 +246,7 @@ async def crowded(nursery) -> Server:
     return server
 
 
-async def test_without_room_for_a_third_checkpoint_the_older_one_makes_room(nursery):
+async def test_without_space_for_a_third_checkpoint_the_older_one_makes_space(nursery):
     server = await crowded(nursery)
     disk = server.disk
     _older, newer = disk.names("checkpoints")
@@ -300,7 +300,7 @@ async def test_a_checkpoint_that_does_not_fit_is_not_begun(nursery):
     assert again.contents() == server.contents()
 
 
-async def test_what_is_kept_twice_makes_room_before_changes_are_refused(nursery):
+async def test_what_is_kept_twice_makes_space_before_changes_are_refused(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     server.upkeep._every_entries = 1_000_000
     for prefix in "ab":

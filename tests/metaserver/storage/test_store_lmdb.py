@@ -36,7 +36,7 @@ async def test_each_new_one_is_opened_by_a_path_of_its_own_while_the_others_go_o
     assert sorted(os.listdir(tmp_path)) == ["copy", "working"]
 
 
-async def test_the_old_one_makes_room_and_what_did_not_fit_is_removed(
+async def test_the_old_one_makes_space_and_what_did_not_fit_is_removed(
     stores, tmp_path, monkeypatch
 ):
     store = await stores.open_empty()

@@ -1,4 +1,5 @@
-"""The folder of a cluster: what stands in it, and what is said when it is not as it should be."""
+"""The directory of a cluster: what stands in it, and what is said when it is not as it should
+be."""
 
 import os
 import tempfile
@@ -10,9 +11,14 @@ import pytest
 from tidefs.deploy.admin.sources import parse_source
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster as clusters
-from tidefs.deploy.local_cluster.cluster import Cluster, make_folder, open_cluster, open_or_create
+from tidefs.deploy.local_cluster.cluster import (
+    Cluster,
+    make_directory,
+    open_cluster,
+    open_or_create,
+)
+from tidefs.deploy.local_cluster.cluster_directory import locked, write_safely
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read, toml_lines, write
-from tidefs.deploy.local_cluster.folder import locked, write_safely
 
 THREE = Shape(metaservers=1, chunkservers=3, replicas=3, tcp=True)
 
@@ -21,9 +27,9 @@ def say_nothing(text):
     raise AssertionError(f"nothing was to be said: {text}")
 
 
-def new(folder, shape=THREE):
-    folder = make_folder(folder)
-    return open_or_create(folder, shape)[0]
+def new(directory, shape=THREE):
+    directory = make_directory(directory)
+    return open_or_create(directory, shape)[0]
 
 
 def fails(exit_code, work, *arguments):
@@ -34,8 +40,8 @@ def fails(exit_code, work, *arguments):
 
 
 @pytest.fixture
-def short_folder():
-    """A folder with a short name, whatever pytest calls its own."""
+def short_directory():
+    """A directory with a short name, whatever pytest calls its own."""
     with tempfile.TemporaryDirectory() as name:
         yield Path(name)
 
@@ -67,13 +73,13 @@ def test_no_port_is_one_that_linux_gives_to_others(tmp_path, monkeypatch):
 
 
 def test_a_cluster_that_is_made_while_we_look_is_no_stranger(tmp_path, monkeypatch):
-    def late(folder):
+    def late(directory):
         monkeypatch.undo()
         Cluster(tmp_path, clusters.compose(THREE, clusters.free_ports)).create()
-        return os.listdir(folder)
+        return os.listdir(directory)
 
     monkeypatch.setattr(os, "listdir", late)
-    assert make_folder(tmp_path) == tmp_path
+    assert make_directory(tmp_path) == tmp_path
     assert not open_or_create(tmp_path, THREE)[1]
 
 
@@ -84,12 +90,12 @@ def test_a_second_opening_makes_nothing_new(tmp_path):
     assert again.file == made.file
 
 
-def test_the_folder_is_for_its_owner_only(tmp_path):
+def test_the_directory_is_for_its_owner_only(tmp_path):
     new(tmp_path / "c")
     assert (tmp_path / "c").stat().st_mode & 0o777 == 0o700
 
 
-def test_an_embedded_one_is_reached_by_its_folder_only(tmp_path):
+def test_an_embedded_one_is_reached_by_its_directory_only(tmp_path):
     made = new(tmp_path, EMBEDDED)
     assert [address.partition(":")[0] for address in made.metaserver_addresses()] == ["unix"]
 
@@ -138,15 +144,15 @@ def test_text_survives_toml(text):
 
 
 def test_a_name_that_is_no_text(tmp_path):
-    folder = os.fsdecode(os.fsencode(tmp_path) + b"/\xff")
-    assert "UTF-8" in fails(Exit.FOREIGN, make_folder, Path(folder))
+    directory = os.fsdecode(os.fsencode(tmp_path) + b"/\xff")
+    assert "UTF-8" in fails(Exit.FOREIGN, make_directory, Path(directory))
 
 
-def test_a_long_path_gets_sockets_elsewhere(tmp_path, monkeypatch, short_folder):
-    monkeypatch.setattr(clusters, "runtime_folder", lambda: short_folder)
+def test_a_long_path_gets_sockets_elsewhere(tmp_path, monkeypatch, short_directory):
+    monkeypatch.setattr(clusters, "runtime_directory", lambda: short_directory)
     deep = tmp_path / ("x" * 100)
     made = new(deep)
-    made._make_socket_folder()
+    made._make_socket_directory()
     addresses = made.metaserver_addresses()
     assert len(addresses[0]) < 108
     assert (deep / "run").is_symlink()
@@ -154,12 +160,12 @@ def test_a_long_path_gets_sockets_elsewhere(tmp_path, monkeypatch, short_folder)
     assert open_cluster(deep).metaserver_addresses() == addresses, "the link is what counts"
 
 
-def test_somebody_elses_socket_folder_is_refused(tmp_path, monkeypatch):
+def test_somebody_elses_socket_directory_is_refused(tmp_path, monkeypatch):
     made = new(tmp_path / "c")
     (tmp_path / "bait").mkdir()
     (tmp_path / "trap").symlink_to(tmp_path / "bait")
     (tmp_path / "c" / "run").symlink_to(tmp_path / "trap")
-    assert "belongs to another user" in fails(Exit.FOREIGN, made._make_socket_folder)
+    assert "belongs to another user" in fails(Exit.FOREIGN, made._make_socket_directory)
 
 
 def test_a_port_in_use_is_named(tmp_path):
@@ -247,12 +253,12 @@ def test_sources_that_are_addresses(text, addresses):
 
 
 @pytest.mark.parametrize("text", ["tide", "./host:1", "/a/b", "host", "a b", "..", "./a:b"])
-def test_sources_that_are_folders(text):
+def test_sources_that_are_directories(text):
     source = parse_source(text)
-    assert str(source.folder) == text.removeprefix("./")
+    assert str(source.directory) == text.removeprefix("./")
     assert not source.addresses
 
 
-def test_a_cluster_knows_nothing_running_in_a_new_folder(tmp_path):
+def test_a_cluster_knows_nothing_running_in_a_new_directory(tmp_path):
     assert isinstance(new(tmp_path), Cluster)
     assert open_cluster(tmp_path).running() == {}

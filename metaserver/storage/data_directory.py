@@ -1,7 +1,7 @@
-"""The metaserver's data folder: formatted once and on purpose, to found a group or to join one.
+"""The metaserver's data directory: formatted once and on purpose, to found a group or to join one.
 
-A metaserver never starts on a folder that is not formatted. Otherwise a member whose disk was lost
-would vote a second time in a term, and break the promises that it had made.
+A metaserver never starts on a directory that is not formatted. Otherwise a member whose disk was
+lost would vote a second time in a term, and break the promises that it had made.
 """
 
 from collections.abc import Sequence
@@ -23,23 +23,24 @@ _FOUNDERS = "founders"
 _JOINING = "joining"
 
 
-async def format_folder(
-    disk: Disk, identity: Identity, folder: str, founders: Sequence[ServerPlace] | None
+async def format_directory(
+    disk: Disk, identity: Identity, directory: str, founders: Sequence[ServerPlace] | None
 ) -> bool:
-    """Prepare an empty folder for one of the ``founders`` of a new group. None: to join a group.
+    """Prepare an empty directory for one of the ``founders`` of a new group. None: to join a group.
 
-    It is durable when this returns; a crash before leaves a folder that can be formatted again. The
-    answer is False when the folder was already formatted in the same way. FOREIGN_FOLDER, in words,
-    when it was formatted in another way, or holds other things. ``folder`` is its name in messages.
+    It is durable when this returns; a crash before leaves a directory that can be formatted again.
+    The answer is False when the directory was already formatted in the same way. FOREIGN_FOLDER, in
+    words, when it was formatted in another way, or holds other things. ``directory`` is its name in
+    messages.
     """
-    found = await read_identity(disk, identity, folder)
+    found = await read_identity(disk, identity, directory)
     if found is not None:
-        before = _founders_in(found, folder, ServerPlace(identity.server, "", []))
+        before = _founders_in(found, directory, ServerPlace(identity.server, "", []))
         if _ids(before) != _ids(founders):
-            raise _formatted_already(identity, folder, before)
+            raise _formatted_already(identity, directory, before)
         return False
     if strange := strange_names(disk, HARD_STATE_NAMES):
-        raise not_vacant(folder, strange)
+        raise not_vacant(directory, strange)
     (await HardStateFile.open(disk)).close()
     await write_identity(disk, identity, founders)
     return True
@@ -48,34 +49,34 @@ async def format_folder(
 async def write_identity(
     disk: Disk, identity: Identity, founders: Sequence[ServerPlace] | None
 ) -> None:
-    """The last step of formatting a folder."""
+    """The last step of formatting a directory."""
     await make_ours(disk, identity, _lines(founders))
 
 
-async def open_folder(
-    disk: Disk, identity: Identity, folder: str, own: ServerPlace
+async def open_directory(
+    disk: Disk, identity: Identity, directory: str, own: ServerPlace
 ) -> Configuration:
-    """The founding configuration of a formatted folder. It has no voters when the server is to join
-    a group.
+    """The founding configuration of a formatted directory. It has no voters when the server is to
+    join a group.
 
-    ``own`` is the place of this server, which a folder of the release without groups does not have.
-    FOREIGN_FOLDER, with the remedy, when the folder is not formatted.
+    ``own`` is the place of this server, which a directory of the release without groups does not
+    have. FOREIGN_FOLDER, with the remedy, when the directory is not formatted.
     """
-    found = await read_identity(disk, identity, folder)
+    found = await read_identity(disk, identity, directory)
     if found is None:
         if strange := strange_names(disk, HARD_STATE_NAMES):
-            raise not_vacant(folder, strange)
+            raise not_vacant(directory, strange)
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"{folder} is not formatted. For a new cluster: `tidefs metaserver --format`, once for"
-            " each of its metaservers. If its disk was lost, this server must not come back:"
+            f"{directory} is not formatted. For a new cluster: `tidefs metaserver --format`, once"
+            " for each of its metaservers. If its disk was lost, this server must not come back:"
             " `tidefs cluster replace` puts a new one in its place",
         )
-    founders = _founders_in(found, folder, own)
+    founders = _founders_in(found, directory, own)
     if not _is_old(found) and not disk.exists(HARD_STATE):
         raise TideError(
             Code.CORRUPT,
-            f"{folder}/{HARD_STATE} is missing: this server does not know how it voted."
+            f"{directory}/{HARD_STATE} is missing: this server does not know how it voted."
             " Restore the file, or have a new member take its place: `tidefs cluster replace`",
         )
     return configuration_of(founders or [])
@@ -107,9 +108,9 @@ def _lines(founders: Sequence[ServerPlace] | None) -> list[str]:
 
 
 def _founders_in(
-    found: dict[str, Any], folder: str, own: ServerPlace
+    found: dict[str, Any], directory: str, own: ServerPlace
 ) -> Sequence[ServerPlace] | None:
-    """None: the folder was formatted to join a group. CORRUPT when the file is not what was
+    """None: the directory was formatted to join a group. CORRUPT when the file is not what was
     written."""
     if _JOINING in found:
         return None
@@ -120,7 +121,7 @@ def _founders_in(
         return convert(list[ServerPlace], rows)
     except (TypeError, LookupError, TideError):
         raise TideError(
-            Code.CORRUPT, f"{folder}/identity: the list of founders is damaged"
+            Code.CORRUPT, f"{directory}/identity: the list of founders is damaged"
         ) from None
 
 
@@ -135,7 +136,7 @@ def _ids(founders: Sequence[ServerPlace] | None) -> list[int] | None:
 
 
 def _formatted_already(
-    identity: Identity, folder: str, founders: Sequence[ServerPlace] | None
+    identity: Identity, directory: str, founders: Sequence[ServerPlace] | None
 ) -> TideError:
     if founders is None:
         what = "to join a group"
@@ -147,6 +148,6 @@ def _formatted_already(
         )
     return TideError(
         Code.FOREIGN_FOLDER,
-        f"{folder} was formatted already, {what}, for metaserver"
+        f"{directory} was formatted already, {what}, for metaserver"
         f" {server_name(ServerId(identity.server))}: start it as it is, or name an empty folder",
     )

@@ -16,8 +16,8 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONFIRMED_MAX
+from ...fs.messages.leases import Claim, Claimed, Confirm, Nodes
 from ...fs.messages.meta import Content, GetAttributes, GetContent, Node
-from ...fs.messages.promises import Claim, Claimed, Confirm, Nodes
 from ..file_io.file import File
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
@@ -29,7 +29,7 @@ CONFIRMED_AT_ONCE_MAX = 16 * CONFIRMED_MAX
 """At most so many inodes are confirmed: those that were used last."""
 
 
-class Promises:
+class Leases:
     """Gets them from the metaservers."""
 
     def __init__(
@@ -99,7 +99,7 @@ class Promises:
         """Ask once. While another client changes the inode, nothing is promised."""
 
         def learn(reply: Node) -> None:
-            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
 
         await self._metadata.ask(inode, GetAttributes(inode), learn)
 
@@ -112,13 +112,13 @@ class Promises:
         reintegrator = self._reintegrator
 
         def learn(reply: Claimed) -> bool:
-            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
             if reply.scope is not None:
                 reintegrator.scopes_named()
-            if reply.promised:
+            if reply.leased:
                 self._attributes.claim(inode, reply.scope, limited=reply.limited)
                 reintegrator.wanted()
-            return reply.promised and reply.limited
+            return reply.leased and reply.limited
 
         is_limited = await self._metadata.ask(inode, Claim(inode, reintegrator.is_scoped), learn)
         connection = self._attributes.connection
@@ -141,7 +141,7 @@ class Promises:
 
         def learn(reply: Nodes) -> None:
             for attributes in reply.attributes:
-                self._metadata.absorb(attributes, promised=reply.promised)
+                self._metadata.absorb(attributes, leased=reply.leased)
 
         for start in range(0, len(known), CONFIRMED_MAX):
             if connection != self._attributes.connection:
@@ -155,7 +155,7 @@ class Promises:
 
         def learn(answer: tuple[Content, Buffer]) -> None:
             reply, content = answer
-            self._metadata.absorb(reply.attributes, promised=reply.promised)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
             self._metadata.learn_content(file, reply, content, held)
 
         asked = self._meta.start_exchange(GetContent(file.inode, held))

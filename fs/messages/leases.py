@@ -2,7 +2,7 @@
 
 The callbacks of AFS (Howard et al. 1988), the delegations of NFSv4 (RFC 8881, section 10) and the
 leases of Gray and Cheriton (1989) are one mechanism here: a *promise* to a session about an inode
-with its attributes, names and bytes. A reply with ``promised`` makes a *shared* promise for each
+with its attributes, names and bytes. A reply with ``leased`` makes a *shared* promise for each
 inode in it. Before anything about the inode changes, every other session with a promise has
 answered a ``Recall``, or has ended. So a promise lasts at most as long as the lease of the session,
 whatever the network does, and a client that cannot renew its lease stops using the promise first.
@@ -53,7 +53,7 @@ class Claimed(Node):
 
 @method(0x0171)
 class Claim(Request[Claimed]):
-    """Request an exclusive promise. Without ``promised`` in the reply, ask again later.
+    """Request an exclusive promise. Without ``leased`` in the reply, ask again later.
 
     ``scoped``: the client observes a ``Scope``. For other clients every inode is ``limited`` that
     is outside the root volume or under a quota.
@@ -67,7 +67,7 @@ class Nodes(Message):
     """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
 
     attributes: list[Attributes]
-    promised: bool = False
+    leased: bool = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
 
 
@@ -77,7 +77,7 @@ class Contents(Message):
 
     attributes: list[Attributes]
     lengths: list[int]
-    promised: bool = False
+    leased: bool = False
 
 
 @method(0x0174)
@@ -93,7 +93,7 @@ class ClaimFree(Request[Nodes]):
     """Request exclusive promises for those of these inodes that no other session uses.
 
     It takes effect at once and recalls nothing. At most CONFIRMED_MAX. If the reply says
-    ``promised``, it has the attributes of the inodes that were promised. Inodes that a Claim with
+    ``leased``, it has the attributes of the inodes that were promised. Inodes that a Claim with
     the same ``scoped`` would call ``limited`` are omitted.
     """
 

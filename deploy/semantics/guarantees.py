@@ -8,7 +8,7 @@ et al. 1988), and so is ``coda`` while servers can be reached (Kistler & Satyana
 
 from collections.abc import Mapping
 
-from .model import Promise
+from .model import Guarantee
 
 UNCACHED, NFS, STRICT, AFS, CODA = "uncached", "nfs", "strict", "afs", "coda"
 MODES = (UNCACHED, NFS, STRICT, AFS, CODA)
@@ -83,19 +83,19 @@ MEANING: dict[str, str] = {
 """One line for each mode."""
 
 
-def promised(**rows: tuple[str, str]) -> Mapping[str, Promise]:
+def guaranteed(**rows: tuple[str, str]) -> Mapping[str, Guarantee]:
     """The row of each mode: the outcomes that it allows, separated by ``|``, and the topic. That of
     ``coda`` is the row of ``afs`` unless it is given."""
     rows.setdefault(CODA, rows[AFS])
     assert set(rows) == set(MODES), rows
-    return {mode: _promise(mode, *row) for mode, row in rows.items()}
+    return {mode: _lease(mode, *row) for mode, row in rows.items()}
 
 
-def cut_off(outcomes: str, topic: str) -> Mapping[str, Promise]:
+def cut_off(outcomes: str, topic: str) -> Mapping[str, Guarantee]:
     """The row of a test that cuts off a mount. In other modes than ``coda`` calls wait then."""
-    return {CODA: _promise(CODA, outcomes, topic)}
+    return {CODA: _lease(CODA, outcomes, topic)}
 
 
-def _promise(mode: str, outcomes: str, topic: str) -> Promise:
+def _lease(mode: str, outcomes: str, topic: str) -> Guarantee:
     names = frozenset(name.strip() for name in outcomes.split("|"))
-    return Promise(names, SENTENCES[mode][topic])
+    return Guarantee(names, SENTENCES[mode][topic])

@@ -10,7 +10,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 from tidefs.metaserver.sessions.counted_marks import NO_SESSION, CountedMarks
-from tidefs.metaserver.sessions.promises import GENERATION, Promises
+from tidefs.metaserver.sessions.leases import GENERATION, Leases
 
 A, B, C = 10, 20, 30
 
@@ -50,9 +50,9 @@ def test_to_nobody_everybody_is_another():
 
 
 def test_what_is_taken_out_is_in_the_way_until_it_is_over():
-    table = Promises()
-    assert table.promise(A, (1, 2))
-    assert table.promise(B, (1,))
+    table = Leases()
+    assert table.lease(A, (1, 2))
+    assert table.lease(B, (1,))
     assert not table.conflicts(A, (2,)), "its own"
     assert table.conflicts(A, (1,))
     recalls = table.recall(A, (1, 2))
@@ -71,34 +71,34 @@ def test_what_is_taken_out_is_in_the_way_until_it_is_over():
 
 
 def test_what_is_promised_behind_a_recall_is_a_new_promise():
-    table = Promises()
-    table.promise(A, (1,))
+    table = Leases()
+    table.lease(A, (1,))
     (first,) = table.recall(B, (1,))
-    assert table.promise(A, (1,))
+    assert table.lease(A, (1,))
     table.complete(first)
     assert table.holders(1) == [A]
     assert taken(table.recall(B, (1,))) == {A: (1,)}
 
 
 def test_nobody_is_promised_what_another_changes_or_claims():
-    table = Promises()
+    table = Leases()
     for marks in (table.changing, table.claiming):
         marks.add(A, [1])
-        assert not table.promise(B, (2, 1))
+        assert not table.lease(B, (2, 1))
         assert table.holders(2) == [], "all or none"
-        assert table.promise(A, (1,)), "its own change is no surprise"
+        assert table.lease(A, (1,)), "its own change is no surprise"
         marks.remove(A, [1])
-    assert table.promise(B, (2, 1))
+    assert table.lease(B, (2, 1))
 
 
 def test_what_is_held_alone_is_held_alone():
-    table = Promises()
-    table.promise(A, (1, 2))
+    table = Leases()
+    table.lease(A, (1, 2))
     assert not table.has_exclusive
     table.claim(A, 1)
-    assert not table.promise(B, (1,))
-    assert table.promise(B, (2,))
-    assert table.promise(A, (1,)), "as before"
+    assert not table.lease(B, (1,))
+    assert table.lease(B, (2,))
+    assert table.lease(A, (1,)), "as before"
     assert table.is_exclusive_elsewhere(B, (2, 1))
     assert table.is_exclusive_elsewhere(NO_SESSION, (1,))
     assert not table.is_exclusive_elsewhere(A, (1,))
@@ -106,14 +106,14 @@ def test_what_is_held_alone_is_held_alone():
     assert table.is_exclusive_elsewhere(B, (1,)), "until it is over"
     assert table.pending_exclusive(B, (1,)) == table.pending(B, (1,))
     assert table.pending_exclusive(B, (2,)) == []
-    assert table.promise(B, (1,))
+    assert table.lease(B, (1,))
     table.complete(table.pending(B, (1,))[0])
     assert not table.has_exclusive
 
 
 def test_shared_ones_that_are_out_keep_nobody_from_reading():
-    table = Promises()
-    table.promise(A, (1, 2))
+    table = Leases()
+    table.lease(A, (1, 2))
     table.claim(A, 1)
     table.recall(B, (1, 2))
     assert table.is_exclusive_elsewhere(B, (1,))
@@ -121,10 +121,10 @@ def test_shared_ones_that_are_out_keep_nobody_from_reading():
 
 
 def test_a_session_takes_all_with_it():
-    table = Promises()
-    table.promise(A, (1, 2, 3))
+    table = Leases()
+    table.lease(A, (1, 2, 3))
     table.claim(A, 3)
-    table.promise(B, (1,))
+    table.lease(B, (1,))
     over = []
     for recalled in table.recall(C, (2, 3)):
         recalled.then(over.append)
@@ -138,24 +138,24 @@ def test_a_session_takes_all_with_it():
 
 
 def test_what_is_gone_is_forgotten():
-    table = Promises()
-    table.promise(A, (1, 2))
-    table.promise(B, (1,))
+    table = Leases()
+    table.lease(A, (1, 2))
+    table.lease(B, (1,))
     table.forget([1, 7])
     assert (table.count, table.holders(1), table.holders(2)) == (1, [], [A])
 
 
-def test_the_oldest_ones_make_room():
-    table = Promises(most=3 * GENERATION)
+def test_the_oldest_ones_make_space():
+    table = Leases(most=3 * GENERATION)
     for session in (A, B, C):
-        table.promise(session, range(session * 1000, session * 1000 + GENERATION))
-    assert table.lacks_room(1)
+        table.lease(session, range(session * 1000, session * 1000 + GENERATION))
+    assert table.lacks_space(1)
     table.claim(A, A * 1000)
     found = taken(table.recall_oldest(GENERATION + 1))
     assert found == {A: tuple(range(A * 1000, A * 1000 + GENERATION)), B: (B * 1000,)}
-    assert not table.lacks_room(GENERATION + 1)
-    assert table.lacks_room(GENERATION + 2)
-    table.promise(A, (A * 1000 + 1,))
+    assert not table.lacks_space(GENERATION + 1)
+    assert table.lacks_space(GENERATION + 2)
+    table.lease(A, (A * 1000 + 1,))
     found = taken(table.recall_oldest(2 * GENERATION))
     assert [len(found[session]) for session in (B, C, A)] == [GENERATION - 1, GENERATION, 1]
 
@@ -172,7 +172,7 @@ class Machine(RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.table = Promises()
+        self.table = Leases()
         self.held = []
         self.exclusive = set()
         self.out = []  # (Recalled, its (session, inode) with whether it was exclusive)
@@ -197,10 +197,10 @@ class Machine(RuleBasedStateMachine):
         self.exclusive -= set(pairs)
 
     @rule(session=SESSIONS, inodes=INODES)
-    def promise(self, session, inodes):
+    def lease(self, session, inodes):
         kept = any(by != session and inode in inodes for by, inode in self.exclusive)
         may = not kept and not self.is_marked(session, inodes)
-        assert self.table.promise(session, inodes) == may
+        assert self.table.lease(session, inodes) == may
         for inode in inodes if may else ():
             if (session, inode) not in self.held:
                 self.held.append((session, inode))

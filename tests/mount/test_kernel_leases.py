@@ -17,7 +17,7 @@ pytestmark = pytest.mark.mount
 
 @pytest.fixture
 def mounts(standing):
-    """A new folder on two mounts."""
+    """A new directory on two mounts."""
     return standing.pair("--mode", "strict")
 
 
@@ -48,18 +48,18 @@ def test_what_is_known_is_not_asked(mounts):
 def test_what_another_mount_changes_is_seen_at_once(mounts):
     for turn in range(60):
         here, there = mounts if turn % 2 else reversed(mounts)
-        folder, other = here / "folder", there / "folder"
-        folder.mkdir()
-        (folder / "file").touch(0o600)
+        directory, other = here / "folder", there / "folder"
+        directory.mkdir()
+        (directory / "file").touch(0o600)
         for _ in range(2):  # the second time by the kernel itself
             assert (other / "file").stat().st_mode & 0o777 == 0o600
-        (folder / "file").chmod(0o640)
+        (directory / "file").chmod(0o640)
         assert (other / "file").stat().st_mode & 0o777 == 0o640
-        (folder / "new").touch(0o604)
-        (folder / "new").rename(folder / "file")
+        (directory / "new").touch(0o604)
+        (directory / "new").rename(directory / "file")
         assert (other / "file").stat().st_mode & 0o777 == 0o604
         assert not (other / "new").exists()
-        folder.rename(here / "moved")
+        directory.rename(here / "moved")
         assert not (other / "file").exists()
         assert (there / "moved" / "file").exists()
         (here / "moved" / "file").unlink()
@@ -130,21 +130,21 @@ def test_in_a_directory_that_another_mount_has_removed_there_is_nothing(mounts):
     """As on a local disk: ENOENT, where ESTALE would have Linux look for it anew."""
     one, two = mounts
     acts = [
-        lambda folder: os.stat("name", dir_fd=folder),
-        lambda folder: os.open("name", os.O_CREAT | os.O_WRONLY, dir_fd=folder),
-        lambda folder: os.mkdir("name", dir_fd=folder),
-        lambda folder: os.symlink("target", "name", dir_fd=folder),
-        lambda folder: os.unlink("name", dir_fd=folder),
-        lambda folder: os.rename("name", "new", src_dir_fd=folder, dst_dir_fd=folder),
+        lambda directory: os.stat("name", dir_fd=directory),
+        lambda directory: os.open("name", os.O_CREAT | os.O_WRONLY, dir_fd=directory),
+        lambda directory: os.mkdir("name", dir_fd=directory),
+        lambda directory: os.symlink("target", "name", dir_fd=directory),
+        lambda directory: os.unlink("name", dir_fd=directory),
+        lambda directory: os.rename("name", "new", src_dir_fd=directory, dst_dir_fd=directory),
     ]
     for act in acts:
         (one / "folder").mkdir()
-        folder = os.open(one / "folder", os.O_PATH)
+        directory = os.open(one / "folder", os.O_PATH)
         (two / "folder").rmdir()
-        assert os.stat(folder).st_nlink == 0
+        assert os.stat(directory).st_nlink == 0
         with pytest.raises(FileNotFoundError):
-            act(folder)
-        os.close(folder)
+            act(directory)
+        os.close(directory)
 
 
 def test_what_is_mounted_inside_stays(mounts):
@@ -207,10 +207,10 @@ def test_old_listings_are_not_shown(mounts):
     (mounts[0] / "folder" / "0").touch()
     readers = [os.open(mount / "folder", os.O_RDONLY) for mount in mounts]
     for turn in range(1, 60):
-        folder = mounts[turn % 2] / "folder"
-        before = folder.stat()
-        (folder / f"{turn - 1}").rename(folder / f"{turn}")
-        os.utime(folder, ns=(before.st_atime_ns, before.st_mtime_ns))
+        directory = mounts[turn % 2] / "folder"
+        before = directory.stat()
+        (directory / f"{turn - 1}").rename(directory / f"{turn}")
+        os.utime(directory, ns=(before.st_atime_ns, before.st_mtime_ns))
         for _ in range(2):  # the second time by the kernel itself
             for reader, mount in zip(readers, mounts, strict=True):
                 assert os.listdir(reader) == [f"{turn}"]
@@ -287,23 +287,23 @@ class Register:
         self.lock = threading.Lock()
 
     def grow(self, mount: Path) -> None:
-        """By utime(2), or by another file or folder in its place."""
+        """By utime(2), or by another file or directory in its place."""
         with self.lock:
             if self.looks < self.pace:
                 return
-            folder, new = mount / self.name, mount / f"{self.name}.new"
+            directory, new = mount / self.name, mount / f"{self.name}.new"
             value = self.value + 1
             if value % 3 == 0:
-                os.utime(folder / "file", ns=(value, value))
+                os.utime(directory / "file", ns=(value, value))
             elif value % 3 == 1:
                 self.make(new, value)
-                new.rename(folder / "file")
+                new.rename(directory / "file")
             else:
                 old = mount / f"{self.name}.old"
                 new.mkdir()
                 self.make(new / "file", value)
-                folder.rename(old)
-                new.rename(folder)
+                directory.rename(old)
+                new.rename(directory)
                 (old / "file").unlink()
                 old.rmdir()
             self.value, self.looks = value, 0
@@ -315,14 +315,14 @@ class Register:
     def look(self, mount: Path) -> None:
         least = max(self.seen, self.value)
         self.looks += 1
-        with suppress(FileNotFoundError):  # while another folder takes its place
+        with suppress(FileNotFoundError):  # while another directory takes its place
             found = (mount / self.name / "file").stat().st_mtime_ns
             assert found >= least, f"{self.name} through {mount} is {found} after {least}"
             self.seen = max(self.seen, found)
 
 
 SECONDS = 6
-PATIENCE_S = 60
+TIMEOUT_S = 60
 """So much longer each of them may take to grow once."""
 
 
@@ -335,7 +335,7 @@ def test_nobody_sees_less_than_somebody_else_before(mounts):
 
     def repeat(act, mount):
         while time.monotonic() < until or (
-            time.monotonic() < until + PATIENCE_S and not all(one.value for one in registers)
+            time.monotonic() < until + TIMEOUT_S and not all(one.value for one in registers)
         ):
             for register in registers:
                 act(register, mount)
@@ -350,11 +350,11 @@ def test_nobody_sees_less_than_somebody_else_before(mounts):
 def test_a_second_pass_over_a_tree_asks_no_server(make_cluster, mode):
     cluster = make_cluster()
     maker, point = cluster.mount("maker"), cluster.mount("mnt", "--mode", mode, "-o", "noatime")
-    for folder in (maker / "tree" / f"{number}" / "below" for number in range(5)):
-        folder.mkdir(parents=True)
+    for directory in (maker / "tree" / f"{number}" / "below" for number in range(5)):
+        directory.mkdir(parents=True)
         for number in range(10):
-            (folder / f"file{number}").write_bytes(os.urandom(9_000 * (number % 3)))
-        (folder / "link").symlink_to("file1")
+            (directory / f"file{number}").write_bytes(os.urandom(9_000 * (number % 3)))
+        (directory / "link").symlink_to("file1")
 
     def round_trips_after_a_pass():
         tree = point / "tree"

@@ -10,7 +10,7 @@ ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1
 
 
-class Promised:
+class Leased:
     """A kernel's caches: what it is asked to forget, among the requests to the servers."""
 
     def __init__(self, calls):
@@ -56,7 +56,7 @@ class Promised:
 @pytest.fixture
 async def mount(autojump_clock, cluster, on):
     async with on("strict") as mount:
-        mount.kernel.promises = Promised(cluster.calls)
+        mount.kernel.leases = Leased(cluster.calls)
         yield mount
 
 
@@ -73,7 +73,7 @@ async def test_the_kernel_believes_within_the_lease(mount):
     known = await mount.getattr(inode, None)
     left_ms = lease_ms(mount) - KERNEL_LEASE_MARGIN_MS
     assert 0 < known.attributes_trust_ms <= left_ms < SESSION_LEASE_MS
-    mount.kernel.promises.closed.add(inode)
+    mount.kernel.leases.closed.add(inode)
     assert (await mount.getattr(inode, None)).attributes_trust_ms == 0
     mount.vfs.recalled([inode, ROOT])
     assert mount.cluster.calls[-1] == ("forget", inode, ROOT)
@@ -115,6 +115,6 @@ async def test_what_a_mapping_may_have_read_is_not_kept(mount):
     inode = known.attributes.inode
     await mount.write(both.handle, 0, b"first")
     await mount.read(both.handle, 0, 100)
-    assert mount.kernel.promises.bytes == {}
+    assert mount.kernel.leases.bytes == {}
     assert not (await mount.open(inode, os.O_RDONLY)).keep_cache
     assert ("forget bytes", inode) in mount.cluster.calls

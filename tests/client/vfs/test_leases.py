@@ -110,7 +110,7 @@ async def test_what_was_opened_so_is_told_on_a_new_connection(autojump_clock, cl
         await strict.release(handle)
         await strict.getattr(inode, None)
         handle = strict.known_to_answer("open", inode, RW).handle
-        cluster.promises.clear()
+        cluster.leases.clear()
         strict.vfs.linked()
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(1)
@@ -121,19 +121,19 @@ async def test_what_was_opened_so_is_told_on_a_new_connection(autojump_clock, cl
 
 async def test_a_small_directory_is_known_after_one_lookup(autojump_clock, cluster, on):
     async with on("nfs", "strict") as (first, second):
-        folder = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        directory = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
         for at in range(5):
-            await first.mkdir(folder, b"%d" % at, 0o755, ME)
-        assert (await second.lookup(ROOT, b"folder")).attributes.inode == folder
+            await first.mkdir(directory, b"%d" % at, 0o755, ME)
+        assert (await second.lookup(ROOT, b"folder")).attributes.inode == directory
         names(cluster)
-        found = await second.lookup(folder, b"3")
+        found = await second.lookup(directory, b"3")
         assert names(cluster) == ["ReadDirectory"]
-        assert second.known_to_answer("lookup", folder, b"4").attributes.inode > 0
+        assert second.known_to_answer("lookup", directory, b"4").attributes.inode > 0
         there = second.known_to_answer("lookup", found.attributes.inode, b"..")
-        assert there.attributes.inode == folder
+        assert there.attributes.inode == directory
         with pytest.raises(TideError):
-            second.known_to_answer("lookup", folder, b"5")
-        handle = (await second.opendir(folder)).handle
+            second.known_to_answer("lookup", directory, b"5")
+        handle = (await second.opendir(directory)).handle
         assert len(second.known_to_answer("readdir", handle, 0)) == 5
         assert not names(cluster)
 
@@ -151,13 +151,13 @@ async def test_a_lookup_leaves_alone_what_others_write_beside_it(autojump_clock,
 
 async def test_an_absent_name_is_absent_whatever_others_do_elsewhere(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
-        folder = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
+        directory = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
         assert await entries(second) == [b"folder"]
         with pytest.raises(TideError):
-            await second.lookup(folder, b"file")
+            await second.lookup(directory, b"file")
         await trio.sleep(1)
-        await first.mknod(folder, b"file", Kind.FILE, 0o644, 0, ME)
-        await second.lookup(folder, b"file")
+        await first.mknod(directory, b"file", Kind.FILE, 0o644, 0, ME)
+        await second.lookup(directory, b"file")
         names(cluster)
         with pytest.raises(TideError):
             second.known_to_answer("lookup", ROOT, b"absent")
@@ -227,11 +227,11 @@ async def test_a_claim_comes_before_the_bytes(autojump_clock, cluster, on):
         _, mine = await new_file(first, b"x" * 100_000)
         inode, theirs = await open_file(second)
         await second.read(theirs, 0, 100_000)
-        promised = []
-        first.chunks.before_write = lambda: promised.append(first.vfs.attributes.claimed(inode))
+        leased = []
+        first.chunks.before_write = lambda: leased.append(first.vfs.attributes.claimed(inode))
         await first.write(mine, 0, b"y" * 100_000)
-        assert promised
-        assert all(promised)
+        assert leased
+        assert all(leased)
         assert bytes(await second.read(theirs, 0, 100_000)) == b"y" * 100_000
 
 

@@ -102,23 +102,23 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
         cluster.umount(point)
         cluster.down()
         for one in (*damaged[-1:], name):  # the previous copy was not read, and is good again
-            flip_a_bit(cluster.folder / one)
+            flip_a_bit(cluster.directory / one)
         damaged.append(name)
         cluster.up()
         point = cluster.mount()
         assert (point / "file").read_bytes() == content, f"with a bit flipped on {name}"
-        if ", block at " in (cluster.folder / name / "log").read_text():
+        if ", block at " in (cluster.directory / name / "log").read_text():
             break
     told = wait_until(reported)
     assert f"on {damaged[-1]}," in told[0]
     assert "offset" in told[0]
 
 
-def flip_a_bit(folder):
+def flip_a_bit(directory):
     """In the stored bytes of the only large chunk file of a chunkserver."""
     (path,) = [
         path
-        for path in folder.glob("data/chunks/*/*")
+        for path in directory.glob("data/chunks/*/*")
         if path.is_file() and path.stat().st_size > 500_000
     ]
     with open(path, "r+b") as file:
@@ -185,10 +185,10 @@ def plant(top, noise):
         handle.write(b"far out")
     os.setxattr(top / "sparse", "user.colour", b"blue\x00green")
     (top / "a" / "b" / "c").chmod(0o1777)
-    for folder, folders, files in os.walk(top, topdown=False):
-        for name in folders + files:
+    for directory, directories, files in os.walk(top, topdown=False):
+        for name in directories + files:
             when = 1_000_000_007 * hash_of(name), 1_234_567_891_234_567_890 + hash_of(name)
-            os.utime(os.path.join(folder, name), ns=when, follow_symlinks=False)
+            os.utime(os.path.join(directory, name), ns=when, follow_symlinks=False)
 
 
 def hash_of(name):
@@ -198,9 +198,9 @@ def hash_of(name):
 def leaves(top):
     """Each path with all that can be known of it."""
     found = {}
-    for folder, folders, files in os.walk(os.fsencode(top)):
-        for name in folders + files:
-            path = os.path.join(folder, name)
+    for directory, directories, files in os.walk(os.fsencode(top)):
+        for name in directories + files:
+            path = os.path.join(directory, name)
             seen = os.lstat(path)
             content = None
             if os.path.islink(path):
@@ -240,11 +240,11 @@ def test_a_soft_mount_gives_up_and_a_hard_one_waits(make_cluster, wait_until):
             return os.stat(path).st_size == 0
 
     cluster = make_cluster()
-    soft = cluster.folder.parent / "soft"
+    soft = cluster.directory.parent / "soft"
     soft.mkdir()
     options = ("-o", "soft,timeout=1s", "--mode", "uncached")
     wait_until(
-        lambda: not cluster.call("mount", cluster.folder, soft, *options, check=False).returncode
+        lambda: not cluster.call("mount", cluster.directory, soft, *options, check=False).returncode
     )
     hard = cluster.mount("hard")
     (hard / "file").write_bytes(b"there")

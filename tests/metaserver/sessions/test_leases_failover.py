@@ -7,13 +7,13 @@ import trio
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.promises import Claim, Recall
+from tidefs.fs.messages.leases import Claim, Recall
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.peer import Mutation
 
 from ..group_live import GroupClient, LiveGroup
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from ..promisee import Promisee
 from ..service.test_requests import refused
 from .test_recalls import Task, kept_alive, kept_waiting, mode
 
@@ -29,9 +29,9 @@ async def restart(server):
 
 
 async def test_nothing_changes_before_who_was_promised_something_is_back(server, nursery):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
-    await ann.promised(inode)
+    await ann.leased(inode)
     await restart(server)
     await bob.resume()
     change = Task(nursery, bob.change, mode(inode, 0o600))
@@ -40,13 +40,13 @@ async def test_nothing_changes_before_who_was_promised_something_is_back(server,
     await ann.resume()
     await change.over()
     assert ann.recalled == []
-    await ann.promised(inode)
+    await ann.leased(inode)
     await bob.change(mode(inode, 0o640))
     assert ann.recalled == [[inode]]
 
 
 async def test_who_is_the_only_one_that_is_missing_may_change(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     await restart(server)
     peer = await server.connect()
@@ -62,31 +62,31 @@ async def test_who_is_the_only_one_that_is_missing_may_change(server, nursery):
 
 
 async def test_nothing_is_promised_that_somebody_may_have_alone(server):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     assert await ann.claim(inode)
     await restart(server)
     await bob.resume()
-    assert not (await bob.call(meta.GetAttributes(inode))).promised
-    assert not (await bob.call(meta.ReadDirectory(1, 0, 10))).promised
+    assert not (await bob.call(meta.GetAttributes(inode))).leased
+    assert not (await bob.call(meta.ReadDirectory(1, 0, 10))).leased
     await ann.resume()
-    await bob.promised(inode)
+    await bob.leased(inode)
 
 
 async def test_a_claim_waits_as_well(server, nursery):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     await restart(server)
     await bob.resume()
     claim = Task(nursery, bob.call, Claim(inode))
     await kept_waiting(claim, server)
     await ann.resume()
-    assert (await claim.over()).promised
+    assert (await claim.over()).leased
 
 
 async def test_who_never_comes_back_ends(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(400)).start()
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
     await restart(server)
     await bob.resume()
@@ -97,7 +97,7 @@ async def test_who_never_comes_back_ends(tmp_path, nursery):
 
 
 async def test_who_leaves_is_not_waited_for(server):
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
     await restart(server)
     await bob.resume()
@@ -107,7 +107,7 @@ async def test_who_leaves_is_not_waited_for(server):
 
 async def test_who_has_just_opened_its_session_is_back_when_it_opens_it_again(server):
     """It never heard that it has one, so it does not resume it."""
-    ann, bob = await Promisee.begin(server), await server.client()
+    ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await restart(server)
     session = ann.session
@@ -136,7 +136,7 @@ class GroupPromisee(GroupClient):
         self.recalled = []
 
     async def open_session(self):
-        request = meta.OpenSession(self.nonce, "here", 1, promises=True)
+        request = meta.OpenSession(self.nonce, "here", 1, leases=True)
         self.session = (await self.call(request)).session
 
     async def _connect(self):
@@ -157,7 +157,7 @@ async def test_promises_survive_their_leader_by_being_waited_for(tmp_path, nurse
     bob, ann = await group.client(), GroupPromisee(group)
     await ann.open_session()
     inode = await bob.create("file")
-    assert (await ann.call(meta.GetAttributes(inode))).promised
+    assert (await ann.call(meta.GetAttributes(inode))).leased
     await (await group.leader()).stop(crash=True)
     change = Task(nursery, bob.change, mode(inode, 0o600))
     leader = await group.leader()
@@ -165,7 +165,7 @@ async def test_promises_survive_their_leader_by_being_waited_for(tmp_path, nurse
     await kept_waiting(change, leader)
     assert (await ann.call(meta.GetAttributes(inode))).attributes.mode == 0o644
     await change.over()
-    assert (await ann.call(meta.GetAttributes(inode))).promised
+    assert (await ann.call(meta.GetAttributes(inode))).leased
     await bob.change(mode(inode, 0o640))
     assert ann.recalled == [[inode]]
     await group.agree()
@@ -175,11 +175,11 @@ async def test_who_does_not_lead_promises_nothing(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3).start()
     ann = GroupPromisee(group)
     await ann.open_session()
-    assert (await ann.call(meta.GetAttributes(1))).promised
+    assert (await ann.call(meta.GetAttributes(1))).leased
     for member in group.others(await group.leader()):
         peer = await member.connect()
         await refused(Code.NOT_LEADER, peer.call(meta.ResumeSession(ann.session, [], [])))
-        assert not (await peer.call(meta.GetAttributes(1))).promised
+        assert not (await peer.call(meta.GetAttributes(1))).leased
         peer.close("asked")
 
 
@@ -188,7 +188,7 @@ async def test_who_does_not_lead_promises_nothing(tmp_path, nursery):
 
 @pytest.mark.parametrize("leader_dies", [False, True])
 async def test_a_claim_that_is_named_lasts(server, nursery, leader_dies):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode, other = await bob.create("file"), await bob.create("other")
     assert await ann.claim(inode)
     assert await ann.claim(other)
@@ -201,21 +201,21 @@ async def test_a_claim_that_is_named_lasts(server, nursery, leader_dies):
     reading = Task(nursery, bob.call, meta.GetAttributes(inode))
     await ann.resume(claims=[inode])
     if leader_dies:
-        assert not (await reading.over()).promised, "asked before she was back"
+        assert not (await reading.over()).leased, "asked before she was back"
         reading = Task(nursery, bob.call, meta.GetAttributes(inode))
     await until(lambda: ann.recalled)
     await kept_waiting(reading, server)
     assert ann.recalled == [[inode]], "told anew on the new connection, and of this one only"
     ann.answer_all()
-    assert (await reading.over()).promised
-    assert (await bob.call(meta.GetAttributes(other))).promised
+    assert (await reading.over()).leased
+    assert (await bob.call(meta.GetAttributes(other))).leased
     assert ann.recalled == [[inode]]
 
 
 async def test_a_claim_that_was_given_up_does_not_come_back(server):
-    ann, bob = await Promisee.begin(server), await Promisee.begin(server)
+    ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     assert await ann.claim(inode)
-    await bob.promised(inode)
+    await bob.leased(inode)
     await refused(Code.SESSION_EXPIRED, ann.resume(claims=[inode]))
     await refused(Code.SESSION_EXPIRED, ann.resume())

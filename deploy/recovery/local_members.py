@@ -12,11 +12,11 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.places import ServerPlace
 from ...fs.messages.remembered import FILE, Remembered
 from ..console import say
-from ..local_cluster import data_folders
+from ..local_cluster import data_directories
 from ..local_cluster.access import ACCESS, write_secrets
 from ..local_cluster.cluster import Cluster
+from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.cluster_file import ClusterFile, Member, write
-from ..local_cluster.folder import os_failures
 from ..local_cluster.mount_refs import keep_running
 from .authority import Keys
 from .data_directory import DataDirectory
@@ -24,7 +24,7 @@ from .data_directory import DataDirectory
 
 def data_of(cluster: Cluster, member: Member) -> Path:
     """The data directory of a member."""
-    return cluster.member_folder(member) / data_folders.DATA
+    return cluster.member_directory(member) / data_directories.DATA
 
 
 def directory_of(cluster: Cluster, member: Member) -> DataDirectory:
@@ -34,15 +34,15 @@ def directory_of(cluster: Cluster, member: Member) -> DataDirectory:
 
 def has_data(cluster: Cluster, member: Member) -> bool:
     """Whether a metaserver has its data, and is not fenced."""
-    folder = cluster.member_folder(member)
-    return not (data_folders.is_lost(folder) or data_folders.is_fenced(folder))
+    directory = cluster.member_directory(member)
+    return not (data_directories.is_lost(directory) or data_directories.is_fenced(directory))
 
 
 def keys_of(cluster: Cluster) -> Keys:
     """The authority of the directory, and its servers."""
     members = cluster.file.members
-    servers = {(one.role, one.server): cluster.member_folder(one) / IDENTITY for one in members}
-    return Keys(cluster.file.cluster, cluster.folder / ACCESS, servers)
+    servers = {(one.role, one.server): cluster.member_directory(one) / IDENTITY for one in members}
+    return Keys(cluster.file.cluster, cluster.directory / ACCESS, servers)
 
 
 def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
@@ -53,7 +53,7 @@ def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
     before = cluster.remembered()
     removed = {*before.removed, *(one.server for one in before.places)}
     after = Remembered(list(places), sorted(removed - {one.server for one in places}))
-    with os_failures(cluster.folder):
+    with os_failures(cluster.directory):
         write_secrets(cluster.memory_directory, [(FILE, msgspec.json.encode(after) + b"\n")])
     for member in cluster.file.of(CHUNKSERVER):
         with suppress(OSError):  # it is missing, or the disk has failed
@@ -85,16 +85,16 @@ def change_metaservers(cluster: Cluster, file: ClusterFile) -> list[str]:
     under other names; returns sentences about these."""
     staying = {member.server for member in file.members}
     leaving = [one.name for one in cluster.file.of(METASERVER) if one.server not in staying]
-    kept = {name: data_folders.set_aside(cluster.folder, name) for name in leaving}
+    kept = {name: data_directories.set_aside(cluster.directory, name) for name in leaving}
     cluster.file = file
-    write(cluster.folder, file)
-    data_folders.move_into_place(cluster.folder, file.of(METASERVER))
+    write(cluster.directory, file)
+    data_directories.move_into_place(cluster.directory, file.of(METASERVER))
     return [f"the old directory of {name} is kept as {path}" for name, path in kept.items() if path]
 
 
 def start(cluster: Cluster) -> None:
     """Start the servers that do not run."""
-    keep_running(cluster.folder)
+    keep_running(cluster.directory)
     cluster.identify_commands()
     for failure in cluster.start(say).failures.values():
         raise failure
@@ -102,7 +102,7 @@ def start(cluster: Cluster) -> None:
 
 def next_steps(cluster: Cluster, member: Member) -> list[str]:
     """What the administrator does with the new group of ``member``."""
-    source = cluster.folder
+    source = cluster.directory
     tcp = [one[len("tcp:") :] for one in cluster.addresses(member) if one.startswith("tcp:")]
     steps = [
         *(("on each other machine", f"cluster rejoin DIR {one}") for one in tcp),

@@ -5,11 +5,11 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.promises import Claim
+from tidefs.fs.messages.leases import Claim
 from tidefs.metaserver.sessions import coherence
 
+from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from ..promisee import Promisee
 from ..service.test_requests import refused, step
 from .test_recalls import Task, kept_waiting, mode
 
@@ -21,12 +21,12 @@ async def server(tmp_path, nursery):
 
 @pytest.fixture
 async def ann(server):
-    return await Promisee.begin(server)
+    return await LeaseHolder.begin(server)
 
 
 @pytest.fixture
 async def bob(server):
-    return await Promisee.begin(server)
+    return await LeaseHolder.begin(server)
 
 
 @pytest.fixture
@@ -112,13 +112,13 @@ async def test_a_directory_that_is_held_alone_hides_what_is_not_in_it(server, nu
 
 
 async def test_a_claim_recalls_what_was_promised(server, nursery, ann, bob, inode):
-    carl = await Promisee.begin(server)
-    await ann.promised(inode)
-    await carl.promised(inode)
+    carl = await LeaseHolder.begin(server)
+    await ann.leased(inode)
+    await carl.leased(inode)
     ann.holds_back = True
     claim = Task(nursery, bob.claim, inode)
     await until(lambda: ann.held_back and carl.recalled)
-    assert not (await carl.call(meta.GetAttributes(inode))).promised, "somebody wants it alone"
+    assert not (await carl.call(meta.GetAttributes(inode))).leased, "somebody wants it alone"
     await kept_waiting(claim, server)
     ann.answer_all()
     assert await claim.over()
@@ -130,7 +130,7 @@ async def test_a_change_recalls_what_is_held_alone(server, nursery, ann, bob, in
     ann.holds_back = True
     change = Task(nursery, bob.change, mode(inode, 0o600))
     await until(lambda: ann.held_back)
-    assert not (await ann.change(mode(inode, 0o640))).promised, "bob's is under way"
+    assert not (await ann.change(mode(inode, 0o640))).leased, "bob's is under way"
     await kept_waiting(change, server)
     ann.answer_all()
     assert (await change.over()).attributes.mode == 0o600
@@ -140,13 +140,13 @@ async def test_a_change_is_refused_only_when_the_holder_has_told_what_he_did(
     server, nursery, ann, bob
 ):
     """What is in the way may be gone by now, and he has kept that to himself."""
-    folder = (await bob.change(meta.MakeDirectory(1, b"folder", 0o755, 0, 0))).attributes.inode
-    await bob.change(meta.Create(folder, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
-    assert await ann.claim(folder)
+    directory = (await bob.change(meta.MakeDirectory(1, b"folder", 0o755, 0, 0))).attributes.inode
+    await bob.change(meta.Create(directory, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
+    assert await ann.claim(directory)
     ann.holds_back = True
     removal = Task(nursery, bob.change, meta.RemoveDirectory(1, b"folder"))
     await until(lambda: ann.held_back)
-    await ann.change(meta.Unlink(folder, b"file"))
+    await ann.change(meta.Unlink(directory, b"file"))
     ann.answer_all()
     await removal.over()
     await refused(Code.NO_ENTRY, bob.change(meta.RemoveDirectory(1, b"folder")))
@@ -160,7 +160,7 @@ async def test_a_create_that_finds_a_file_recalls_who_has_it_alone(server, nurse
     found = Task(nursery, bob.change, create)
     await until(lambda: [inode] in ann.recalled)
     ann.answer_all()
-    assert (await found.over()).promised
+    assert (await found.over()).leased
 
 
 async def test_a_claim_waits_for_a_change_that_is_under_way(server, nursery, ann, bob, inode):
@@ -173,12 +173,12 @@ async def test_a_claim_waits_for_a_change_that_is_under_way(server, nursery, ann
     server.disk.sync_gate.set()
     await change.over()
     node = await claim.over()
-    assert (node.attributes.mode, node.promised) == (0o600, True)
+    assert (node.attributes.mode, node.leased) == (0o600, True)
 
 
 async def test_claims_of_two_take_turns(server, nursery, ann, bob, inode):
-    await ann.promised(inode)
-    await bob.promised(inode)
+    await ann.leased(inode)
+    await bob.leased(inode)
     ann.holds_back = bob.holds_back = True
     first = Task(nursery, ann.claim, inode)
     await until(lambda: bob.held_back)
@@ -194,7 +194,7 @@ async def test_claims_of_two_take_turns(server, nursery, ann, bob, inode):
     assert (ann.recalled, bob.recalled) == ([[inode]], [[inode]])
 
 
-class Greedy(Promisee):
+class Greedy(LeaseHolder):
     """Claims it again in the same breath in which it gives it up."""
 
     def answer(self, incoming):
@@ -203,7 +203,7 @@ class Greedy(Promisee):
 
 
 async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode, monkeypatch):
-    monkeypatch.setattr(coherence, "CLAIM_PATIENCE_MS", 1_000)
+    monkeypatch.setattr(coherence, "CLAIM_TIMEOUT_MS", 1_000)
     greedy = await Greedy.begin(server)
     carl = await server.client()
     for _ in range(10):
@@ -218,8 +218,8 @@ async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode
 
 
 async def test_a_claim_ends_in_time(server, ann, bob, inode, monkeypatch):
-    monkeypatch.setattr(coherence, "CLAIM_PATIENCE_MS", 50)
-    await bob.promised(inode)
+    monkeypatch.setattr(coherence, "CLAIM_TIMEOUT_MS", 50)
+    await bob.leased(inode)
     bob.holds_back = True
     assert not await ann.claim(inode)
     bob.answer_all()
@@ -240,7 +240,7 @@ async def test_what_was_held_alone_ends_with_the_session(server, nursery, ann, b
     asked = Task(nursery, bob.call, meta.GetAttributes(inode))
     await kept_waiting(asked, server)
     await ann.resume()
-    assert (await asked.over()).promised
+    assert (await asked.over()).leased
     assert await ann.claim(inode)
     await ann.call(meta.CloseSession(ann.session))
-    await bob.promised(inode)
+    await bob.leased(inode)

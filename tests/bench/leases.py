@@ -1,12 +1,12 @@
 """What one write costs when many sessions were promised the file that it changes, and many others.
 
-    python tests/bench/promises.py [--sessions 1000] [--files 100] [--rounds 5]
+    python tests/bench/leases.py [--sessions 1000] [--files 100] [--rounds 5]
 
-Each session lists the folder that the file is in, and is promised all that it finds. All sessions
-live in this process, each with a connection of its own, and answer their Recall at once. Times are
-those of one SetAttributes of another session, from its request to its reply, so this process' own
-work for a Recall is in them. CPU and memory are the leader's. One row of Markdown for each round's
-median: nobody was promised the file, one session was, all were.
+Each session lists the directory that the file is in, and is promised all that it finds. All
+sessions live in this process, each with a connection of its own, and answer their Recall at once.
+Times are those of one SetAttributes of another session, from its request to its reply, so this
+process' own work for a Recall is in them. CPU and memory are the leader's. One row of Markdown for
+each round's median: nobody was promised the file, one session was, all were.
 """
 
 import argparse
@@ -22,8 +22,8 @@ import trio
 from group import Creator, group, open_creator
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
+from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.meta import KeepAlive, OpenSession, ReadDirectory, SetAttributes
-from tidefs.fs.messages.promises import Recall
 from tidefs.fs.messages.raft import GetMember, GetMetrics
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
@@ -42,7 +42,7 @@ class Cost(NamedTuple):
     cpu_ms: float
 
 
-class Promisee:
+class LeaseHolder:
     """A session that believes what it is promised."""
 
     def __init__(self, peer: Peer, session: int) -> None:
@@ -61,11 +61,11 @@ def give_up(incoming: Incoming) -> None:
     incoming.reply(Done())
 
 
-async def open_promisee(ports: Ports, address: str, nursery: trio.Nursery) -> Promisee:
+async def open_promisee(ports: Ports, address: str, nursery: trio.Nursery) -> LeaseHolder:
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     peer = await connect(ports, address, hello, give_up, nursery)
-    opened = await peer.call(OpenSession(ports.randomness.bytes(16), "bench", 1, promises=True))
-    return Promisee(peer, opened.session)
+    opened = await peer.call(OpenSession(ports.randomness.bytes(16), "bench", 1, leases=True))
+    return LeaseHolder(peer, opened.session)
 
 
 def cpu_ms(pid: int) -> float:
@@ -82,7 +82,7 @@ def resident_kib(pid: int) -> int:
 class Bench:
     """One writer, and those who may be promised its file."""
 
-    def __init__(self, writer: Creator, pid: int, files: int, promisees: list[Promisee]) -> None:
+    def __init__(self, writer: Creator, pid: int, files: int, promisees: list[LeaseHolder]) -> None:
         self._writer = writer
         self._pid = pid
         self._files = files
@@ -99,19 +99,19 @@ class Bench:
         took = time.perf_counter() - began
         return Cost(took * 1000, cpu_ms(self._pid) - used)
 
-    async def promise(self, count: int) -> None:
+    async def lease(self, count: int) -> None:
         """Have the files promised to so many."""
         question = ReadDirectory(self._writer.directory, 0, self._files)
         self._inode = (await self._writer.peer.call(question)).entries[0].attributes.inode
         for promisee in self._promisees[:count]:
             listing = await promisee.peer.call(question)
-            assert listing.promised
+            assert listing.leased
             assert len(listing.entries) == self._files
 
     async def row(self, count: int, rounds: int) -> str:
         costs = []
         for _ in range(rounds):
-            await self.promise(count)
+            await self.lease(count)
             costs.append(await self.write())
         took, cpu = (statistics.median(column) for column in zip(*costs, strict=True))
         return f"| {count:,} | {took:,.1f} | {cpu:,.0f} |"
@@ -137,7 +137,7 @@ async def measure(address: str, sessions: int, files: int, rounds: int) -> None:
         )
         for count in (0, 1, sessions):
             sys.stdout.write(await bench.row(count, rounds) + "\n")
-        await bench.promise(sessions)
+        await bench.lease(sessions)
         told = dict((await writer.peer.call(GetMetrics())).values)
         sys.stdout.write(
             f"\nleader: {before:,} KiB resident, {connected - before:,} more with {sessions:,}"

@@ -1,4 +1,4 @@
-"""The folder of a cluster on one machine: its layout, its locks, and safe writing.
+"""The directory of a cluster on one machine: its layout, its locks, and safe writing.
 
 ::
 
@@ -10,14 +10,14 @@
     DIR/meta-1/             a member: config.toml, data/, log, pid, ready
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members
-    DIR/run/                the sockets of the servers, or a link to their folder
+    DIR/run/                the sockets of the servers, or a link to their directory
     DIR/mounts/             who uses the cluster, see mount_refs.py
     DIR/keep                exists while the cluster runs because of `tidefs up`, see mount_refs.py
-    DIR/new-ID/             the folder of a new metaserver, see data_folders.py
-    DIR/removed-NAME/       the folder of a former member, kept for people
+    DIR/new-ID/             the directory of a new metaserver, see data_directories.py
+    DIR/removed-NAME/       the directory of a former member, kept for people
 
 The ``config.toml`` of each member is written from ``cluster.toml`` at each start, so that the
-folder may be moved while nothing runs.
+directory may be moved while nothing runs.
 """
 
 import fcntl
@@ -37,74 +37,75 @@ from ..exits import Exit, Failure
 CLUSTER_FILE = "cluster.toml"
 LOCK_FILE = "lock"
 MEMBERS_LOCK_FILE = "lock.members"
-NEW_FOLDER = re.compile("new-[0-9a-f]{16}")
-"""The folder of a metaserver that is not in the cluster yet."""
+NEW_DIRECTORY = re.compile("new-[0-9a-f]{16}")
+"""The directory of a metaserver that is not in the cluster yet."""
 
 Say = Callable[[str], None]
 """Prints a progress message."""
 
 
 @contextmanager
-def os_failures(folder: Path) -> Iterator[None]:
-    """Turn an OSError below ``folder`` into a Failure."""
+def os_failures(directory: Path) -> Iterator[None]:
+    """Turn an OSError below ``directory`` into a Failure."""
     try:
         yield
     except OSError as error:
-        name = error.filename if error.filename is not None else folder
+        name = error.filename if error.filename is not None else directory
         raise Failure(Exit.LACKING, f"{name}: {error.strerror or error}") from None
 
 
-def is_cluster(folder: Path) -> bool:
-    """Whether there is a cluster in the folder."""
-    with os_failures(folder):
-        return (folder / CLUSTER_FILE).exists()
+def is_cluster(directory: Path) -> bool:
+    """Whether there is a cluster in the directory."""
+    with os_failures(directory):
+        return (directory / CLUSTER_FILE).exists()
 
 
-def find_cluster(folder: Path) -> bool:
-    """Whether there is a cluster in the folder; Failure(FOREIGN) when there is none and cannot be.
+def find_cluster(directory: Path) -> bool:
+    """Whether there is a cluster in the directory; Failure(FOREIGN) when there is none and cannot
+    be.
 
-    A cluster can be created in an empty or a new folder.
+    A cluster can be created in an empty or a new directory.
     """
-    if is_cluster(folder):
+    if is_cluster(directory):
         return True
-    with os_failures(folder):
-        if not folder.exists():
-            if not folder.parent.is_dir():
+    with os_failures(directory):
+        if not directory.exists():
+            if not directory.parent.is_dir():
                 raise Failure(
-                    Exit.FOREIGN, f"{folder}: its parent folder does not exist; create it first"
+                    Exit.FOREIGN, f"{directory}: its parent folder does not exist; create it first"
                 )
             return False
-        if not folder.is_dir():
-            raise Failure(Exit.FOREIGN, f"{folder} is not a folder; use a folder, or a new name")
-        found = _strangers(folder)
-    if is_cluster(folder):  # another command created it meanwhile
+        if not directory.is_dir():
+            raise Failure(Exit.FOREIGN, f"{directory} is not a folder; use a folder, or a new name")
+        found = _strangers(directory)
+    if is_cluster(directory):  # another command created it meanwhile
         return True
     if found:
         raise Failure(
             Exit.FOREIGN,
-            f"{folder} has other content ({', '.join(found[:3])}{', ...' if found[3:] else ''})"
+            f"{directory} has other content ({', '.join(found[:3])}{', ...' if found[3:] else ''})"
             " and no cluster; name the folder of a cluster, or an empty or a new one",
         )
     return False
 
 
-def _strangers(folder: Path) -> list[str]:
-    """The names in the folder that are not left by an interrupted creation of a cluster."""
+def _strangers(directory: Path) -> list[str]:
+    """The names in the directory that are not left by an interrupted creation of a cluster."""
     ours = {LOCK_FILE, temporary_path(CLUSTER_FILE)}
-    found = sorted(set(os.listdir(folder)) - ours)
-    return [name for name in found if not NEW_FOLDER.fullmatch(name)]
+    found = sorted(set(os.listdir(directory)) - ours)
+    return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]
 
 
 @contextmanager
-def locked(folder: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
-    """Lock the cluster against other commands; the folder must exist."""
-    with os_failures(folder):
-        lock = os.open(folder / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+def locked(directory: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
+    """Lock the cluster against other commands; the directory must exist."""
+    with os_failures(directory):
+        lock = os.open(directory / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(f"waiting for another tidefs command on {folder} ...")
+            say(f"waiting for another tidefs command on {directory} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
     finally:
@@ -112,10 +113,10 @@ def locked(folder: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
 
 
 @contextmanager
-def locked_if_free(folder: Path, file: str) -> Iterator[bool]:
+def locked_if_free(directory: Path, file: str) -> Iterator[bool]:
     """Like ``locked``, without waiting; yields whether this process has the lock."""
-    with os_failures(folder):
-        lock = os.open(folder / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    with os_failures(directory):
+        lock = os.open(directory / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -3,12 +3,12 @@
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.promises import Claim, Recall
+from tidefs.fs.messages.leases import Claim, Recall
 
 from .live import Client
 
 
-class Promisee(Client):
+class LeaseHolder(Client):
     """Believes what was promised until it is recalled; answers at once, or later, or never."""
 
     def __init__(self, server):
@@ -29,7 +29,7 @@ class Promisee(Client):
 
     async def open_session(self):
         self.peer = await self.server.connect(self.handle)
-        opened = await self.peer.call(meta.OpenSession(self.nonce, "here", 1, promises=True))
+        opened = await self.peer.call(meta.OpenSession(self.nonce, "here", 1, leases=True))
         self.session = opened.session
 
     async def resume(self, open_inodes=(), reserved=(), claims=()):
@@ -62,11 +62,11 @@ class Promisee(Client):
         for incoming in held_back:
             self.answer(incoming)
 
-    async def promised(self, inode):
+    async def leased(self, inode):
         """Ask for an inode, and have it promised."""
         node = await self.call(meta.GetAttributes(inode))
-        assert node.promised
+        assert node.leased
         return node.attributes
 
     async def claim(self, inode):
-        return (await self.call(Claim(inode))).promised
+        return (await self.call(Claim(inode))).leased

@@ -1,0 +1,132 @@
+"""The data directories of metaservers: formatting new ones, keeping old ones, and detecting lost
+ones.
+
+A data directory is formatted once, before ``cluster.toml`` names its server. A metaserver that lost
+its disk must not return with its old id, because it could vote twice. So a directory is first made
+as ``new-ID``, then ``cluster.toml`` is written, and then the directory gets the name of its member.
+After a crash in between, ``cluster.toml`` tells whether a directory belongs to a member and must be
+renamed, or belongs to nobody and can be removed.
+"""
+
+import os
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import METASERVER
+from ...fs.messages.places import ServerPlace
+from ...fs.ports.disk_real import RealDisk
+from ...fs.process.identity import IDENTITY
+from ...fs.rpc.handshake import Identity
+from ...metaserver.storage import fence_mark
+from ...metaserver.storage.data_directory import format_directory
+from .cluster_directory import NEW_DIRECTORY, os_failures
+from .cluster_file import Member
+
+DATA = "data"
+
+
+def format_new(
+    directory: Path, cluster: str, servers: Sequence[int], founders: list[ServerPlace]
+) -> None:
+    """Format a new data directory for each server. Without ``founders`` they are to join a
+    group."""
+    with os_failures(directory):
+        new_directories = {server: directory / _new_name(server) for server in servers}
+        for new_directory in new_directories.values():
+            (new_directory / DATA).mkdir(mode=0o700, parents=True)
+            new_directory.chmod(0o700)
+        trio.run(_format, cluster, new_directories, founders)
+        for new_directory in new_directories.values():
+            _sync(new_directory)
+        _sync(directory)
+
+
+async def _format(
+    cluster: str, new_directories: dict[int, Path], founders: list[ServerPlace]
+) -> None:
+    for server, new_directory in new_directories.items():
+        data = str(new_directory / DATA)
+        identity = Identity(cluster, METASERVER, server)
+        await format_directory(RealDisk(data), identity, data, founders or None)
+
+
+def format_joining(directory: Path, cluster: str, members: Sequence[Member]) -> None:
+    """Format the data directories of metaservers that are to join another machine's group."""
+    with os_failures(directory):
+        places = {member.server: directory / member.name for member in members}
+        for place in places.values():
+            (place / DATA).mkdir(mode=0o700, parents=True)
+        trio.run(_format, cluster, places, [])
+
+
+def make_new(directory: Path, server: int) -> Path:
+    """Make the empty data directory of a server that ``cluster.toml`` does not name yet."""
+    new_directory = directory / _new_name(server)
+    with os_failures(directory):
+        new_directory.mkdir(mode=0o700)
+        (new_directory / DATA).mkdir(mode=0o700)
+        _sync(new_directory)
+        _sync(directory)
+    return new_directory / DATA
+
+
+def move_into_place(directory: Path, members: Sequence[Member]) -> None:
+    """Rename the new directories of members to the names of the members."""
+    with os_failures(directory):
+        for member in members:
+            made = directory / _new_name(member.server)
+            if made.exists():
+                made.rename(directory / member.name)
+
+
+def remove_unused(directory: Path, members: Sequence[Member]) -> None:
+    """Remove directories that an interrupted command made and that belong to no member."""
+    known = {_new_name(member.server) for member in members}
+    with os_failures(directory):
+        for name in os.listdir(directory):
+            if NEW_DIRECTORY.fullmatch(name) and name not in known:
+                shutil.rmtree(directory / name)
+
+
+def set_aside(directory: Path, name: str) -> Path | None:
+    """Keep the directory of a former member under another name; its new path, or None."""
+    number = 1
+    with os_failures(directory):
+        if not (directory / name).exists():
+            return None
+        while (target := directory / _aside_name(name, number)).exists():
+            number += 1
+        (directory / name).rename(target)
+        _sync(directory)
+    return target
+
+
+def is_lost(member_directory: Path) -> bool:
+    """Whether the data directory of a member is missing."""
+    with os_failures(member_directory):
+        return not (member_directory / DATA / IDENTITY).exists()
+
+
+def is_fenced(member_directory: Path) -> bool:
+    """Whether a recovery has replaced the group of a member, which must not run again."""
+    return os.path.exists(member_directory / DATA / fence_mark.PATH)
+
+
+def _aside_name(name: str, number: int) -> str:
+    return f"removed-{name}" + (f"-{number}" if number > 1 else "")
+
+
+def _new_name(server: int) -> str:
+    return f"new-{server_name(ServerId(server))}"
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
