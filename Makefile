@@ -1,7 +1,7 @@
-# Everything a person or a machine does with this tree: `make` says what there is.
+# The tasks of this tree; `make` lists them.
 #
-# Set-up happens by itself, once: system packages, then the virtual environment. It is done again
-# only when setup.cfg changes, and needs no network when all requirements are already there.
+# Set-up is automatic: system packages, then the virtual environment. It is repeated only when
+# setup.cfg changes, and needs no network if all requirements are installed.
 
 PYTHON ?= python3
 DIR ?= ./tide
@@ -11,7 +11,7 @@ BIN := .venv/bin
 READY := .venv/.ready
 READY_TO_TEST := .venv/.ready-to-test
 
-# The tests start thousands of processes: where this is set, each compiles the whole tree anew.
+# The tests start thousands of processes: with this variable set, each would recompile the tree.
 unexport PYTHONDONTWRITEBYTECODE
 
 help:
@@ -19,27 +19,29 @@ help:
 	@echo 'make umount     unmount $(MNT)'
 	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
 	@echo 'make test-full  all tests'
-	@echo 'make check      style, types, and who may import whom'
+	@echo 'make check      style, types, import rules, and the manual'
+	@echo 'make docs       build the manual as a site in build/site'
+	@echo 'make reference  regenerate the reference pages from the code'
 	@echo 'make simulate   a cluster with faults, in one process: SEEDS=$(SEEDS)'
 	@echo 'make campaign   hours of real programs and real kills on real mounts (root; fio, stress-ng)'
-	@echo 'make bench      measure $(MNT) beside a local folder: BENCH="--quick" for a short one'
+	@echo 'make bench      measure $(MNT) beside a local directory: BENCH="--quick" for a short one'
 
 mount: mounted
 	@echo
 	@echo 'Try next:  cp -a README.md docs $(MNT)/ && ls -l $(MNT)'
 	@echo '           $(BIN)/tidefs status $(DIR)'
-	@echo '           make umount; make mount; ls -l $(MNT)   # it is all still there'
+	@echo '           make umount; make mount; ls -l $(MNT)   # the files persist'
 
 mounted: $(READY)
 	@mkdir -p $(MNT)
-	@if mountpoint -q $(MNT); then echo '$(MNT) is mounted already'; \
+	@if mountpoint -q $(MNT); then echo '$(MNT) is already mounted'; \
 	else $(BIN)/tidefs mount $(DIR) $(MNT); fi
 
 umount: $(READY)
 	@$(BIN)/tidefs umount $(MNT)
 
 # Half of the tests mostly wait for servers and mounts, so there are more workers than processors.
-# Who does what: tests/conftest.py.
+# tests/conftest.py distributes the tests.
 WORKERS ?= 4
 PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope-reorder \
     --durations 25 --junitxml build/$@.xml
@@ -55,6 +57,15 @@ check: $(READY_TO_TEST) build/import/tidefs
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $$($(BIN)/python tests/tidy/packages.py)
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/pytest tests/docs/test_reference.py tests/docs/test_pages.py
+	$(BIN)/mkdocs build --strict
+
+docs: $(READY_TO_TEST)
+	$(BIN)/mkdocs build --strict
+	@echo 'To read and search the manual:  $(BIN)/mkdocs serve'
+
+reference: $(READY_TO_TEST)
+	$(BIN)/python tests/docs/reference.py
 
 simulate: $(READY_TO_TEST)
 	$(BIN)/python tests/sim/run.py --seeds $(SEEDS)
@@ -94,4 +105,4 @@ $(READY_TO_TEST): setup.cfg pyproject.toml | .venv/bin/python
 	@deploy/install-into $(BIN)/python '.[test]'
 	@touch $@ $(READY)
 
-.PHONY: help mount mounted umount test test-full check simulate campaign bench
+.PHONY: help mount mounted umount test test-full check docs reference simulate campaign bench

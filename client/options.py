@@ -19,14 +19,14 @@ from .modes import DEFAULT_MODE, Mode, mode_named
 
 
 class DriverName(StrEnum):
-    """What speaks with the kernel: our own code, or libfuse through pyfuse3."""
+    """The implementation of the FUSE protocol: built in, or libfuse through pyfuse3."""
 
     KERNEL = "kernel"
     PYFUSE3 = "pyfuse3"
 
 
 class AccessTimes(StrEnum):
-    """When reading changes a file's atime: mount(8)'s words."""
+    """When a read updates the atime of a file; the values are the options of mount(8)."""
 
     NEVER = "noatime"
     RELATIVE = "relatime"
@@ -34,23 +34,23 @@ class AccessTimes(StrEnum):
 
 
 class MountOptions(NamedTuple):
-    """What a user may choose for one mount."""
+    """The options of one mount."""
 
     mode: Mode = mode_named(DEFAULT_MODE)
     is_mode_asked: bool = False
-    """Else the volume may have another one."""
+    """Whether the user chose the mode. Otherwise the mode of the volume takes precedence."""
     volume: str = ""
-    """Which one to mount; empty: all of the tree."""
+    """The volume to mount; empty: the whole file system."""
     snapshot: str = ""
     """PATH@NAME of the snapshot to mount; empty: the live files."""
     timeout_ms: int | None = None
-    """How long a request may take on a soft mount; None: hard, it waits for ever."""
+    """The timeout of a request on a soft mount; None: a hard mount, without a timeout."""
     cache_bytes: int | None = None
-    """Of memory, or in some modes of this machine's disk; None: as much as is usual there."""
+    """The size of the data cache in memory, or of the file cache; None: the mode's default."""
     cache_directory: str | None = None
-    """Where a mode keeps files that does so on disk; None: with the user's other caches."""
+    """The parent directory of the file cache; None: the user's cache directory."""
     fsync_publishes: bool = False
-    """Where closing a file publishes it: whether fsync(2) does so too."""
+    """Whether fsync(2) publishes a file, in the modes that publish on close."""
     read_ahead_bytes: int = KERNEL_READ_AHEAD_BYTES
     """How far the kernel reads ahead. Only root can set it."""
     read_only: bool = False
@@ -59,19 +59,19 @@ class MountOptions(NamedTuple):
     driver: DriverName | None = None
     """None: the first that works, in the order of DriverName."""
     suid: bool = False
-    """Whether set-user-id programs and file capabilities give rights. Only root may ask for it."""
+    """Whether set-user-ID bits and file capabilities take effect. Only root can set it."""
     devices: bool = False
-    """Whether device files open devices. Only root may ask for it."""
+    """Whether device files can be opened. Only root can set it."""
     programs: bool = True
-    """Whether programs may be started from it."""
+    """Whether programs on the mount can be executed."""
     access_times: AccessTimes = AccessTimes.RELATIVE
     directory_access_times: bool = True
     write_back: bool = True
-    """Whether a mode with promises may make changes here first, and tell the servers soon after."""
+    """Whether changes under a write lease are buffered and written back later."""
     symbolic_links: bool = True
-    """Whether the kernel follows symbolic links on it. Only root may ask for something else."""
+    """Whether the kernel follows symbolic links on the mount. Only root can clear it."""
     context: str = ""
-    """SELinux labels, as mount(8) has them. Only root may ask for them."""
+    """This field and the next three are the SELinux labels of mount(8). Only root can set them."""
     fscontext: str = ""
     defcontext: str = ""
     rootcontext: str = ""
@@ -102,7 +102,8 @@ _FSYNCS = {"local": False, "publish": True}
 
 
 class _Option(NamedTuple):
-    """One word: what it sets, from its value (None: it has none), and a line of help."""
+    """One option: it sets ``field`` to the parsed value, or to ``constant`` if ``parse`` is
+    None."""
 
     field: str
     parse: Callable[[str], Any] | None
@@ -123,13 +124,13 @@ def _at_least(smallest_bytes: int) -> Callable[[str], int]:
 def _positive_duration(text: str) -> int:
     duration_ms = parse_duration(text)
     if not duration_ms:
-        raise TideError(Code.INVALID, f"{text!r} leaves no time for an answer")
+        raise TideError(Code.INVALID, f"{text!r} must be longer than 0")
     return duration_ms
 
 
 def _absolute(text: str) -> str:
     if not text.startswith("/"):
-        raise TideError(Code.INVALID, "write the whole path, from / on")
+        raise TideError(Code.INVALID, "give an absolute path")
     return text
 
 
@@ -156,13 +157,13 @@ def _command(text: str) -> tuple[str, ...]:
 
 def _fsync_named(text: str) -> bool:
     if text not in _FSYNCS:
-        raise TideError(Code.INVALID, f"there are {', '.join(_FSYNCS)}")
+        raise TideError(Code.INVALID, f"the values are {', '.join(_FSYNCS)}")
     return _FSYNCS[text]
 
 
 def _on_or_off(text: str) -> bool:
     if text not in ("on", "off"):
-        raise TideError(Code.INVALID, "it is on or off")
+        raise TideError(Code.INVALID, "the values are on, off")
     return text == "on"
 
 
@@ -171,42 +172,47 @@ def _driver_named(text: str) -> DriverName:
         return DriverName(text)
     except ValueError:
         raise TideError(
-            Code.INVALID, f"there is no such driver; there are {', '.join(DriverName)}"
+            Code.INVALID, f"there is no such driver; the drivers are {', '.join(DriverName)}"
         ) from None
 
 
 LABELS = ("context", "fscontext", "defcontext", "rootcontext")
 
 OPTIONS: dict[str, _Option] = {
-    "mode": _Option("mode", mode_named, None, "what is promised to whom (tidefs mount --mode)"),
-    "volume": _Option("volume", str, None, "mount this part of it only (tidefs volume)"),
+    "mode": _Option("mode", mode_named, None, "consistency mode; same as --mode"),
+    "volume": _Option("volume", str, None, "mount only the volume with this name"),
     "snapshot": _Option(
         "snapshot", _snapshot, None, "mount the snapshot PATH@NAME, read-only; same as --snapshot"
     ),
-    "hard": _Option("timeout_ms", None, None, "wait for unreachable servers for ever (default)"),
+    "hard": _Option(
+        "timeout_ms", None, None, "wait for unreachable servers without a timeout (default)"
+    ),
     "soft": _Option(
-        "timeout_ms", None, SOFT_TIMEOUT_MS, "give up with ETIMEDOUT after timeout=, or 60s"
+        "timeout_ms",
+        None,
+        SOFT_TIMEOUT_MS,
+        "fail calls with ETIMEDOUT if servers are unreachable (see timeout)",
     ),
     "timeout": _Option(
-        "timeout_ms", _positive_duration, None, "how long a soft mount waits, such as 30s"
+        "timeout_ms", _positive_duration, None, "timeout of a soft mount, such as 30s (default 60s)"
     ),
     "cache": _Option(
         "cache_bytes",
         _at_least(DIRTY_MAX_BYTES),
         None,
-        "memory (modes afs and coda: disk) for cached bytes, such as 1GiB",
+        "size of the data cache, such as 1GiB; on disk in modes afs and coda",
     ),
     "cache_dir": _Option(
         "cache_directory",
         _absolute,
         None,
-        "modes afs and coda: a folder on a local disk for cached files",
+        "modes afs and coda: a directory on a local disk for the file cache",
     ),
     "fsync": _Option(
         "fsync_publishes",
         _fsync_named,
         None,
-        "modes afs, coda: local (default), or publish: to the servers, as close does",
+        "modes afs and coda: fsync writes to disk (local, default) or servers (publish)",
     ),
     "on_conflict": _Option(
         "on_conflict",
@@ -215,44 +221,72 @@ OPTIONS: dict[str, _Option] = {
         "mode coda: a command to run with the paths of conflicts and refused changes",
     ),
     "read_ahead": _Option(
-        "read_ahead_bytes", _at_least(0), None, "how far the kernel reads ahead (root only)"
+        "read_ahead_bytes", _at_least(0), None, "read-ahead of the kernel, such as 4MiB (root only)"
     ),
     "writeback": _Option(
-        "write_back", _on_or_off, None, "on (default), or off: each change is durable at once"
+        "write_back",
+        _on_or_off,
+        None,
+        "on (default): buffer changes under write leases; off: send each at once",
     ),
     "metrics": _Option(
         "metrics", parse_metrics_address, None, "serve metrics over HTTP at HOST:PORT or PORT"
     ),
-    "ro": _Option("read_only", None, True, "nothing can be changed"),
-    "rw": _Option("read_only", None, False, "the contrary (default)"),
-    "allow_other": _Option("allow_other", None, True, "for all users (default for root)"),
-    "allow_self": _Option("allow_other", None, False, "only for the user who mounts"),
+    "ro": _Option("read_only", None, True, "mount read-only"),
+    "rw": _Option("read_only", None, False, "mount read-write (default)"),
+    "allow_other": _Option(
+        "allow_other", None, True, "allow all users to access the mount (default for root)"
+    ),
+    "allow_self": _Option(
+        "allow_other", None, False, "allow only the user who mounts to access the mount"
+    ),
     "driver": _Option(
-        "driver", _driver_named, None, "kernel (default where it works), or pyfuse3 (libfuse)"
+        "driver",
+        _driver_named,
+        None,
+        "FUSE driver: kernel (built in; default from Linux 5.13) or pyfuse3",
     ),
-    "nosuid": _Option("suid", None, False, "set-user-id programs give no rights (default)"),
-    "suid": _Option("suid", None, True, "they do (root only)"),
-    "nodev": _Option("devices", None, False, "device files open nothing (default)"),
-    "dev": _Option("devices", None, True, "they open devices (root only)"),
-    "allow_suid": _Option("suid", None, True, "suid, where mount(8) keeps that word to itself"),
-    "allow_dev": _Option("devices", None, True, "the same for dev"),
-    "exec": _Option("programs", None, True, "programs may be started (default)"),
-    "noexec": _Option("programs", None, False, "no program may be started"),
+    "nosuid": _Option(
+        "suid", None, False, "ignore set-user-ID bits and file capabilities (default)"
+    ),
+    "suid": _Option(
+        "suid", None, True, "honour set-user-ID bits and file capabilities (root only)"
+    ),
+    "nodev": _Option("devices", None, False, "refuse to open device files (default)"),
+    "dev": _Option("devices", None, True, "allow device files to be opened (root only)"),
+    "allow_suid": _Option("suid", None, True, "same as suid, for mount(8) and /etc/fstab"),
+    "allow_dev": _Option("devices", None, True, "same as dev, for mount(8) and /etc/fstab"),
+    "exec": _Option("programs", None, True, "allow programs to be executed (default)"),
+    "noexec": _Option("programs", None, False, "refuse to execute programs"),
     "relatime": _Option(
-        "access_times", None, AccessTimes.RELATIVE, "atime is kept where it tells something"
+        "access_times",
+        None,
+        AccessTimes.RELATIVE,
+        "update atime if it is older than mtime, ctime or one day (default)",
     ),
-    "atime": _Option("access_times", None, AccessTimes.RELATIVE, "the same (default)"),
-    "noatime": _Option("access_times", None, AccessTimes.NEVER, "reading changes no atime"),
-    "strictatime": _Option("access_times", None, AccessTimes.ALWAYS, "each reading does"),
-    "diratime": _Option("directory_access_times", None, True, "also of directories (default)"),
-    "nodiratime": _Option("directory_access_times", None, False, "never of directories"),
-    "symfollow": _Option("symbolic_links", None, True, "symbolic links are followed (default)"),
-    "nosymfollow": _Option("symbolic_links", None, False, "none is (root only)"),
-    **{word: _Option(word, str, None, "for SELinux, see mount(8) (root only)") for word in LABELS},
+    "atime": _Option("access_times", None, AccessTimes.RELATIVE, "same as relatime"),
+    "noatime": _Option("access_times", None, AccessTimes.NEVER, "never update atime on reads"),
+    "strictatime": _Option("access_times", None, AccessTimes.ALWAYS, "update atime on every read"),
+    "diratime": _Option(
+        "directory_access_times",
+        None,
+        True,
+        "update the atime of directories as that of files (default)",
+    ),
+    "nodiratime": _Option(
+        "directory_access_times", None, False, "never update the atime of directories"
+    ),
+    "symfollow": _Option("symbolic_links", None, True, "follow symbolic links (default)"),
+    "nosymfollow": _Option(
+        "symbolic_links", None, False, "do not follow symbolic links (root only)"
+    ),
+    **{
+        word: _Option(word, str, None, "SELinux label, see mount(8) (root only)") for word in LABELS
+    },
 }
 
 _TOGETHER = {"soft", "timeout"}
-"""They set the same thing, the second one more exactly."""
+"""These options set the same field, and can be combined; ``timeout`` takes precedence."""
 
 _NOT_WITH_SNAPSHOT = {
     "volume": "PATH starts at the root of the file system, and so selects the volume",
@@ -263,7 +297,7 @@ _NOT_WITH_SNAPSHOT = {
 
 
 def split_words(texts: Iterable[str]) -> list[str]:
-    """The words between commas; within double quotes a comma is part of the word (mount(8))."""
+    """Split options at commas, except within double quotes, as mount(8) does."""
     words = (word for text in texts for word in re.findall(r'(?:"[^"]*"|[^,])+', text))
     return [word.strip() for word in words if word.strip()]
 
@@ -271,10 +305,10 @@ def split_words(texts: Iterable[str]) -> list[str]:
 def parse_options(
     texts: Iterable[str], *, mode: str | None = None, snapshot: str | None = None
 ) -> MountOptions:
-    """``texts`` are comma-separated words, as after ``-o``. ``mode`` and ``snapshot`` are the
+    """``texts`` are comma-separated options, as after ``-o``. ``mode`` and ``snapshot`` are the
     options ``--mode`` and ``--snapshot``.
 
-    INVALID names the word that is wrong, why, and what there is.
+    INVALID names the wrong option, the reason, and the valid choices.
     """
     words = split_words(texts)
     given: dict[str, str] = {} if mode is None else {"mode": mode}
@@ -287,11 +321,12 @@ def parse_options(
         option = OPTIONS.get(name)
         if option is None:
             raise TideError(
-                Code.INVALID, f"-o {word}: there is no such option; there are {', '.join(OPTIONS)}"
+                Code.INVALID,
+                f"-o {word}: there is no such option; the options are {', '.join(OPTIONS)}",
             )
         if bool(value) != (option.parse is not None):
             form = f"{name}=VALUE" if option.parse is not None else name
-            raise TideError(Code.INVALID, f"-o {word}: it is written {form} ({option.help})")
+            raise TideError(Code.INVALID, f"-o {word}: write {form} ({option.help})")
         if given.get(name, value) != value:
             raise TideError(Code.INVALID, f"-o {word}: {name} was also given as {given[name]!r}")
         given[name] = value
@@ -299,8 +334,8 @@ def parse_options(
         if _contradict(one, other):
             raise TideError(Code.INVALID, f"-o {one},{other}: one excludes the other")
     if "timeout" in given and "soft" not in given:
-        raise TideError(Code.INVALID, "-o timeout: it is for soft mounts, add soft")
-    # "timeout" stands behind "soft" in the table, so that it wins.
+        raise TideError(Code.INVALID, "-o timeout: only soft mounts have a timeout; add soft")
+    # "timeout" follows "soft" in the table, and therefore takes precedence.
     fields: dict[str, Any] = {}
     for name, option in OPTIONS.items():
         if name in given:
@@ -335,7 +370,7 @@ def _value(name: str, option: _Option, text: str) -> Any:
 
 
 def help_text() -> str:
-    """All options, a line each."""
+    """The help text of all options, one line each."""
     forms = {
         name: name if option.parse is None else f"{name}=VALUE" for name, option in OPTIONS.items()
     }

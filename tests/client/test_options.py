@@ -62,7 +62,7 @@ def test_the_mode_may_be_given_twice_if_it_is_the_same():
         ("timeout=", ["timeout=VALUE"]),
         ("timeout=5s", ["soft"]),
         ("soft,timeout=soon", ["timeout=soon", "a duration"]),
-        ("soft,timeout=0s", ["no time"]),
+        ("soft,timeout=0s", ["longer than 0"]),
         ("hard,soft", ["hard,soft"]),
         ("hard,timeout=5s", ["hard,timeout"]),
         ("ro,rw", ["ro,rw"]),

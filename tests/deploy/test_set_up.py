@@ -13,7 +13,7 @@ BASICS = ["sh", "env", "mktemp", "tail", "rm", "dirname", "ln"]
 APT_GET = """#!/bin/sh
 echo "$@" >>{log}
 [ "$1" = update ] && exit 0
-for name in gcc pkg-config fusermount3; do ln -s "$(command -v true)" {folder}/$name; done
+for name in gcc pkg-config fusermount3; do ln -s "$(command -v true)" {directory}/$name; done
 """
 
 

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 from tidefs.deploy.admin.cluster_report import report_of
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.health_catalog import GROUPS
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.health import NOTICE, WARNING
@@ -53,11 +54,10 @@ async def clears(client, name):
     await eventually(is_gone)
 
 
-def test_the_docs_list_every_check_and_no_other():
+def test_the_catalog_lists_every_check_and_no_other():
     pattern = r'"([A-Z]+(?:_[A-Z]+)+|MAINTENANCE|UNCLASSIFIED)"'
     in_source = {name for path in SOURCES for name in re.findall(pattern, path.read_text())}
-    page = (ROOT / "docs/health.md").read_text()
-    assert set(re.findall(r"^\| `([A-Z_]+)` \|", page, re.MULTILINE)) == in_source
+    assert {check.name for group in GROUPS for check in group.checks} == in_source
 
 
 def test_problems_of_an_earlier_release_become_alerts():
