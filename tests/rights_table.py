@@ -1,4 +1,4 @@
-"""The table in ``docs/security.md`` of who may ask what, and callers for each of its columns.
+"""The table of requests in ``docs/reference/access-control.md``, and a caller for each column.
 
 TLS is left out: who the other side is comes with the connection.
 """
@@ -13,7 +13,7 @@ from tidefs.fs.ports.network import STRANGER, Speaker
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.metaserver.state import entries
 
-DOCS = Path(__file__).parents[1] / "docs" / "security.md"
+DOCS = Path(__file__).parents[1] / "docs" / "reference" / "access-control.md"
 HEADING = "| request | stranger | other volume | read-only | one user | trusted | chunkserver |"
 LIMITED = {
     "other volume": access.Access(2, "elsewhere"),
