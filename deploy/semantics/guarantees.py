@@ -1,7 +1,7 @@
-"""What each mode promises, by topic: the sentences that the expectations rest on. Pure.
+"""The guarantees of each mode, by topic: the sentences that justify the expected outcomes. Pure.
 
-They stand word for word in docs/semantics.md (a test looks). ``afs`` is session semantics (Howard
-et al. 1988), and so is ``coda`` while servers can be reached (Kistler & Satyanarayanan 1992);
+They are quoted from docs/reference/ (a test checks this). ``afs`` is session semantics (Howard
+et al. 1988), and so is ``coda`` while it is connected (Kistler & Satyanarayanan 1992);
 ``strict`` is linearizability (Herlihy & Wing 1990), and so more than sequential consistency
 (Lamport 1979).
 """
@@ -14,47 +14,49 @@ UNCACHED, NFS, STRICT, AFS, CODA = "uncached", "nfs", "strict", "afs", "coda"
 MODES = (UNCACHED, NFS, STRICT, AFS, CODA)
 
 _EVERY_MODE = {
-    "rename": "replaces atomically",
-    "append": "appends of all mounts to one file are atomic, none is lost or torn",
-    "lock": "whatever others changed before is seen: by read, stat and mappings, in every mode",
-    "no lock": "who does not ask for one reads and writes as if there were none",
-    "mmap": "written back at msync, munmap or close; between mounts as with read and write",
-    "failover": "changes nothing: who holds, who waits and in which order is in the log",
+    "rename": "rename replaces its target atomically",
+    "append": "appends from all mounts are atomic: none is lost or torn",
+    "lock": "After a lock is acquired, read, stat and mappings show all earlier changes",
+    "no lock": "a process that takes no lock reads and writes regardless of locks",
+    "mmap": "Mapped pages are written back at msync, munmap or close, and then follow the rules"
+    " for read and write",
+    "failover": "Holders, waiters and their order survive a failover",
 }
 
-_SESSION = "the file as it was when it was opened, but for what was written on this mount since"
-_PUBLISH = "the whole content published at once: the last close wins"
+_RECALL = "the leader recalls a lease before any mount changes the inode"
+_SESSION = "an open file shows its contents at the open, plus later writes on the same mount"
+_PUBLISH = "close(2) publishes the whole file atomically, and the last close wins"
 
 SENTENCES: dict[str, dict[str, str]] = {
     UNCACHED: {
         **_EVERY_MODE,
-        "names": "asked for each time",
-        "read": "what the servers have now",
-        "write": "committed: seen by each later read of an `uncached` mount",
-        "writers": "in the order in which the writes reached the primary",
-        "close": "nothing left to do",
+        "names": "Every call queries the servers",
+        "read": "a read returns the current data on the servers",
+        "write": "every later read on an `uncached` mount returns the data",
+        "writers": "writes are applied in the order in which they reach the primary replica",
+        "close": "close(2) has nothing to flush",
     },
     NFS: {
         **_EVERY_MODE,
-        "names": "believed for 3 to 60 s, longer the longer a file has not changed",
-        "own": "what this mount did itself is seen at once",
-        "read": "what the mount has, as of the last open or later",
-        "write": "in this mount's memory",
+        "names": "Names and attributes are cached for 3 to 60 s",
+        "own": "A mount sees its own changes immediately",
+        "read": "read(2) returns data that is at least as new as the last open",
+        "write": "write(2) returns when the data is in the mount's memory",
         "writers": "the last flush of each byte range wins",
-        "close": "whoever opens the file afterwards sees all of it",
+        "close": "close(2) commits the data: every later open sees all of the data",
     },
     STRICT: {
         **_EVERY_MODE,
-        "order": "have one order, which is also that of their clocks",
-        "names": "nothing changes, by whatever mount, before the promise is recalled",
-        "read": "as it was at one moment between call and return",
-        "direct": "all bytes of a read(2) of up to 1,020 KiB are of one moment",
-        "write": "seen by each later read of every `strict` and `uncached` mount",
-        "writers": "in the order of their writes, each whole",
+        "order": "all calls of all `strict` mounts have one order, which agrees with real time",
+        "names": _RECALL,
+        "read": "read(2) returns each 4 KiB page as it was at one instant during the call",
+        "direct": "a read(2) of up to 1,020 KiB is atomic",
+        "write": "every later read on a `strict` or `uncached` mount returns the data",
+        "writers": "writes are applied in order, each one atomically",
     },
     AFS: {
         **_EVERY_MODE,
-        "names": "nothing changes, by whatever mount, before the promise is recalled",
+        "names": _RECALL,
         "own": _SESSION,
         "read": _SESSION,
         "write": _SESSION,
@@ -64,21 +66,22 @@ SENTENCES: dict[str, dict[str, str]] = {
 }
 SENTENCES[CODA] = {
     **SENTENCES[AFS],
-    "cached": "what this machine has is shown as it had it last",
-    "missing": "what it does not have fails at once with ENONET",
-    "both": "what the first one has sent keeps the name, and that of the second one is beside it",
-    "removal": "the file, as it was written",
-    "locks": "locks exclude processes of this machine only",
-    "weak": "changes wait for 30 s before they are sent",
+    "cached": "The mount returns the last cached state",
+    "missing": "An access to anything uncached fails immediately with ENONET",
+    "both": "the first machine's version retains the name, and the second machine's version"
+    " becomes a conflict copy",
+    "removal": "A write takes precedence over a removal",
+    "locks": "Locks exclude only processes on this machine",
+    "weak": "changes are sent after a delay of 30 s",
 }
-"""While servers can be reached, it promises what ``afs`` does."""
+"""While connected, ``coda`` gives the guarantees of ``afs``."""
 
 MEANING: dict[str, str] = {
-    UNCACHED: "Nothing is kept in the memory of a mount: each call asks the servers.",
-    NFS: "What was read is kept for a while. Who opens a file after its close sees all of it.",
-    STRICT: "Mounts keep what they read, and the servers tell them before it changes.",
-    AFS: "Who opens a file works on it as it was then. Closing it publishes the changes.",
-    CODA: "As afs; and without servers each mount works on with the files that it has.",
+    UNCACHED: "A mount caches nothing: every call queries the servers.",
+    NFS: "A mount caches for a limited time. An open after a close sees all of the data.",
+    STRICT: "A mount caches under leases, which the servers recall before a change.",
+    AFS: "An open file is a local copy as of the open. A close publishes the changes.",
+    CODA: "Like afs; while offline, a mount continues to work with its cached files.",
 }
 """One line for each mode."""
 

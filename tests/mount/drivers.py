@@ -23,25 +23,25 @@ needs_fuse = pytest.mark.skipif(
 )
 
 PYFUSE3_CANNOT = {
-    "locks": "flock and fcntl hold on this machine only: pyfuse3 does not hand locks on",
-    "fallocate": "EOPNOTSUPP: pyfuse3 does not hand it on",
-    "lseek": "SEEK_DATA and SEEK_HOLE see one piece of data: pyfuse3 does not hand them on",
-    "copy_file_range": "the kernel reads and writes: pyfuse3 does not hand it on",
-    "tmpfile": "O_TMPFILE is EOPNOTSUPP: pyfuse3 does not hand it on",
-    "access lists": "default lists come short of what the umask takes away, which the kernel did",
-    "append": "it does not say which write appends: the flag as it was at open(2) holds",
-    "now": "times that are set to now are this machine's, not the servers'",
-    "privileges": "the kernel itself takes set-user-id away, by a chmod before the write",
-    "xattr flags": "a setxattr that may only create, or only replace, is checked before it is done",
-    "ioctl": "ENOSYS in place of ENOTTY",
-    "mappings of direct files": "ENODEV for a shared mapping of what is not cached",
-    "listings": "the kernel keeps none of directories: pyfuse3 does not hand on that it may",
-    "directories' modes": "the mount's mode counts everywhere: a file has one number for pyfuse3",
+    "locks": "locks are local to one machine",
+    "fallocate": "fallocate fails with EOPNOTSUPP",
+    "lseek": "the whole file is reported as data",
+    "copy_file_range": "the kernel copies the data; chunks are not cloned",
+    "tmpfile": "O_TMPFILE fails with EOPNOTSUPP",
+    "access lists": "the kernel applies the umask even if there is a default ACL",
+    "append": "O_APPEND is fixed at open(2)",
+    "now": "the client's clock is used instead of the servers' clock",
+    "privileges": "the kernel clears the bit with a chmod before the write",
+    "xattr flags": "the check and the change are not atomic",
+    "ioctl": "ioctl fails with ENOSYS instead of ENOTTY",
+    "mappings of direct files": "a shared mapping of a direct I/O file fails with ENODEV",
+    "listings": "the kernel does not cache directory listings",
+    "directories' modes": "the consistency mode of the mount applies to all directories",
     "interrupts": "a signal does not end a request that waits for the servers",
-    "cut off": "pyfuse3's loop ends with an exception when the connection is cut",
+    "cut off": "the pyfuse3 loop ends with an exception",
 }
-"""All that the portable driver does not serve, as it stands in docs/semantics.md; tests of these,
-marked ``@needs(...)``, are not run on it. There is no other reason to leave one out."""
+"""What the pyfuse3 driver does not support, as listed in docs/reference/posix.md. Tests of these
+features, marked ``@needs(...)``, are not run on it. There is no other reason to skip one."""
 
 
 def needs(*features: str) -> pytest.MarkDecorator:

@@ -33,9 +33,9 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 
 def test_what_pyfuse3_cannot_serve_is_documented() -> None:
-    text = (Path(__file__).parents[2] / "docs" / "semantics.md").read_text()
-    for feature, consequence in PYFUSE3_CANNOT.items():
-        assert f"| {feature} | {consequence} |" in text
+    text = (Path(__file__).parents[2] / "docs/reference/posix.md").read_text()
+    for consequence in PYFUSE3_CANNOT.values():
+        assert f"| {consequence} |" in text
 
 
 async def test_names_of_255_arbitrary_bytes(mount: Mount) -> None:

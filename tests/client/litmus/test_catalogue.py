@@ -127,6 +127,8 @@ def test_every_mode_has_its_row():
 
 @pytest.mark.parametrize("mode", MODES)
 def test_promises_stand_in_the_documentation(mode):
-    text = re.sub(r"\s+", " ", (ROOT / "docs" / "semantics.md").read_text())
+    names = ("guarantees", "modes", "offline", "locks", "posix")
+    pages = [(ROOT / f"docs/reference/{name}.md").read_text() for name in names]
+    text = re.sub(r"\s+", " ", " ".join(pages).replace("**", ""))
     missing = [words for words in SENTENCES[mode].values() if words not in text]
-    assert not missing, "docs/semantics.md and deploy/semantics/guarantees.py say different things"
+    assert not missing, "docs/reference/ and deploy/semantics/guarantees.py say different things"

@@ -1,4 +1,4 @@
-"""Every row of the table of conflicts in docs/semantics.md, in both orders.
+"""Every row of the table of conflicts in docs/reference/offline.md, in both orders.
 
 Two machines have the same files, are cut off, and change them. Then one comes back, and after it
 the other.
@@ -149,11 +149,11 @@ ADD_X = [("put", f"{D}/x", b"one")]
 LINKED = [*OLD, ("link", F, G)]
 
 ROWS = [
-    Row("wrote a file", "wrote it as well", "both", "`update/update`", savings()),
+    Row("wrote a file", "wrote the file", "both versions", "`update/update`", savings()),
     Row(
         "appended text to a file",
-        "did so as well",
-        "one file with both additions, the first one's first",
+        "appended text to the file",
+        "one file with both additions, the first machine's first",
         "-",
         [
             Case(
@@ -166,8 +166,8 @@ ROWS = [
         ],
     ),
     Row(
-        "wrote a file, or made one",
-        "wrote the same bytes",
+        "wrote or created a file",
+        "wrote the same data",
         "one file",
         "-",
         [
@@ -180,11 +180,11 @@ ROWS = [
             ),
         ],
     ),
-    Row("wrote a file", "removed it", "the file, as it was written", REMOVAL, against_removal()),
+    Row("wrote a file", "removed the file", "the written file", REMOVAL, against_removal()),
     Row(
         "moved a file or directory",
         "removed it",
-        "it, where it was moved to; of a directory, only what was changed in it",
+        "it exists at the new path; a directory has only its changed entries",
         REMOVAL,
         [
             Case("file", OLD, [("move", F, G)], [("remove", F)], same({G: b"old"}), STAYS),
@@ -196,7 +196,7 @@ ROWS = [
     Row(
         "moved a file or directory",
         "moved it elsewhere",
-        "it, where the first one has moved it to",
+        "the first machine's move applies",
         "`moved/moved`",
         [
             Case(
@@ -228,8 +228,8 @@ ROWS = [
     ),
     Row(
         "moved a file or directory",
-        "wrote it, or changed what is in it",
-        "both happens",
+        "changed its contents",
+        "both changes apply",
         "-",
         [
             Case("file", OLD, [("move", F, G)], [("put", F, b"new")], same({G: b"new"})),
@@ -256,9 +256,9 @@ ROWS = [
         ],
     ),
     Row(
-        "removed one of two names of a file",
-        "removed the other one",
-        "the file, under the name that the second one removed",
+        "removed one of a file's two names",
+        "removed the other name",
+        "the file, under the name that the second machine removed",
         "`remove/update`",
         [
             Case(
@@ -272,9 +272,9 @@ ROWS = [
         ],
     ),
     Row(
-        "made another name for a file",
-        "removed the first one",
-        "the new name",
+        "added a hard link to a file",
+        "removed the original name",
+        "the file, under the new name",
         "`update/remove`",
         [
             Case(
@@ -288,16 +288,16 @@ ROWS = [
         ],
     ),
     Row(
-        "made a file, link or directory",
-        "made something else of this name",
-        "both",
+        "created a file, link or directory",
+        "created something else under that name",
+        "both versions",
         "`name/name`",
         names(),
     ),
     Row(
-        "made a directory, or changed what is in it",
-        "made one of this name, or replaced it by a new one",
-        "one directory with what both have put there",
+        "created a directory, or changed its contents",
+        "created or replaced a directory of that name",
+        "one directory with the entries of both",
         "-",
         [
             Case(
@@ -317,9 +317,9 @@ ROWS = [
         ],
     ),
     Row(
-        "changed what is in a directory",
-        "removed it",
-        "the directory with what was changed",
+        "changed a directory's contents",
+        "removed the directory",
+        "the directory, with the changed entries",
         REMOVAL,
         [
             Case(
@@ -336,9 +336,9 @@ ROWS = [
         ],
     ),
     Row(
-        "changed what is in a directory",
-        "replaced it by a file",
-        "both",
+        "changed a directory's contents",
+        "replaced the directory with a file",
+        "both versions",
         "`update/update` or `update/remove`",
         [
             Case(
@@ -385,7 +385,7 @@ async def test_a_row(autojump_clock, two, case, order):
 
 
 def test_the_documentation_has_the_same_table():
-    text = Path(__file__).parents[3].joinpath("docs/semantics.md").read_text()
+    text = Path(__file__).parents[3].joinpath("docs/reference/offline.md").read_text()
     section = text.partition("\n## Conflicts\n")[2].partition("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("| ")]
     shown = [f"| {' | '.join(row[:4])} |" for row in ROWS]
