@@ -57,7 +57,7 @@ def test_the_mode_may_be_given_twice_if_it_is_the_same():
     ("text", "said"),
     [
         ("frobnicate", ["frobnicate", "hard", "soft", "timeout", "cache"]),
-        ("soft=5s", ["soft=5s", "written soft"]),
+        ("soft=5s", ["soft=5s", "write soft"]),
         ("timeout", ["timeout=VALUE"]),
         ("timeout=", ["timeout=VALUE"]),
         ("timeout=5s", ["soft"]),

@@ -6,8 +6,9 @@ from functools import cache
 
 import pytest
 from tidefs.tests.tidy.packages import ROOT, packages
+from tidefs.tests.tidy.test_source import modules
 
-PAGES = ["README.md", *sorted(f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md"))]
+PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))]
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`([^`\n]+)`")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -83,9 +84,16 @@ def test_links_within_the_documentation_lead_somewhere(page):
 
 
 def test_the_map_of_the_source_names_every_package():
-    rows = re.findall(r"^\| `([\w/]+)/` \|", text_of("docs/design.md"), re.MULTILINE)
+    rows = re.findall(r"^\| `([\w/]+)/` \|", text_of("docs/design/source-tree.md"), re.MULTILINE)
     assert set(DIRECTORIES) - {""} - set(rows) == set()
 
 
-def test_the_readme_leads_to_every_page():
-    assert set(PAGES) - {"README.md"} - set(LINK.findall(text_of("README.md"))) == set()
+def test_the_contents_list_every_page():
+    listed = {f"docs/{link}" for link in LINK.findall(text_of("docs/index.md"))}
+    assert set(PAGES) - listed == {"README.md", "docs/index.md"}
+
+
+def test_pages_that_the_source_names_exist():
+    files = [ROOT / name for name in modules()] + list(ROOT.glob("deploy/monitoring/*.yml"))
+    named = {page for path in files for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
+    assert named - set(PAGES) == set()

@@ -24,9 +24,9 @@ CONFIG = """
 cluster = "cluster"
 server = {server}
 host = "here"
-data = "{folder}/data-{server}"
-listen = ["unix:{folder}/meta-{server}.sock"]
-ready_file = "{folder}/ready-{server}"
+data = "{directory}/data-{server}"
+listen = ["unix:{directory}/meta-{server}.sock"]
+ready_file = "{directory}/ready-{server}"
 replicas = 1
 checkpoint_entries = 300
 session_lease = "10m"
@@ -36,7 +36,7 @@ MEMBER = """
 [[members]]
 server = {server}
 host = "here"
-addresses = ["unix:{folder}/meta-{server}.sock"]
+addresses = ["unix:{directory}/meta-{server}.sock"]
 """
 SERVERS = (1, 2, 3)
 

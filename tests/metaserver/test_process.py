@@ -28,9 +28,9 @@ from .storage.test_log_full_disk import small_disk
 CONFIG = """
 cluster = "cluster"
 server = 7
-data = "{folder}/data"
-listen = ["unix:{folder}/meta.sock"]
-ready_file = "{folder}/ready"
+data = "{directory}/data"
+listen = ["unix:{directory}/meta.sock"]
+ready_file = "{directory}/ready"
 replicas = 1
 checkpoint_entries = 300
 session_lease = "10m"

@@ -1,0 +1,99 @@
+# The manual as a searchable site: `make docs`.
+site_name: TideFS
+site_dir: build/site
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, search.highlight]
+validation:
+  omitted_files: warn
+  unrecognized_links: warn
+  anchors: warn
+markdown_extensions:
+  - toc:
+      permalink: true
+      # The same anchors as on GitHub.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+nav:
+  - Contents: index.md
+  - tutorial.md
+  - "Use files":
+      - guides/install.md
+      - guides/mount.md
+      - guides/mount-at-boot.md
+      - guides/trash.md
+      - guides/snapshots.md
+      - guides/directory-size.md
+      - guides/work-offline.md
+      - guides/resolve-conflicts.md
+      - guides/export-unsent-work.md
+  - "Set up a cluster":
+      - guides/start-cluster.md
+      - guides/several-machines.md
+      - guides/supervise.md
+      - guides/secure-cluster.md
+      - guides/configuration-files.md
+      - guides/volumes.md
+      - guides/quotas.md
+  - "Watch and maintain":
+      - guides/check-health.md
+      - guides/monitor.md
+      - guides/find-load.md
+      - guides/locks-and-clients.md
+      - guides/fsck.md
+      - guides/back-up.md
+      - guides/maintenance.md
+      - guides/upgrade.md
+  - "Change the cluster":
+      - guides/disks.md
+      - guides/chunkservers.md
+      - guides/metaservers.md
+      - guides/replica-count.md
+      - guides/change-address.md
+      - guides/replace-authority.md
+  - "Recover from failures":
+      - guides/replace-disk.md
+      - guides/full-disk.md
+      - guides/replace-machine.md
+      - guides/recover-majority.md
+      - guides/restore-backup.md
+      - guides/finish-recovery.md
+  - "Reference: behaviour":
+      - reference/guarantees.md
+      - reference/modes.md
+      - reference/offline.md
+      - reference/transfers.md
+      - reference/locks.md
+      - reference/posix.md
+      - reference/volumes.md
+      - reference/snapshots.md
+      - reference/trash.md
+  - "Reference: interfaces":
+      - reference/commands.md
+      - reference/mount-options.md
+      - reference/configuration.md
+      - reference/health-checks.md
+      - reference/metrics.md
+      - reference/limits.md
+      - reference/exit-codes.md
+      - reference/access-control.md
+      - reference/releases.md
+      - reference/protocol.md
+      - reference/formats.md
+      - performance.md
+  - "Design":
+      - design/architecture.md
+      - design/read-write-paths.md
+      - design/leases.md
+      - design/failover.md
+      - design/offline-operation.md
+      - design/invariants.md
+      - design/simulator.md
+      - design/source-tree.md
+      - contributing.md
+  - glossary.md

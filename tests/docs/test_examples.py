@@ -1,0 +1,78 @@
+"""The commands of the README and the tutorial work, and the tutorial shows their real output.
+
+``REWRITE_SCRIPTS=1 pytest tests/docs/test_examples.py`` writes the current output into the tutorial.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import socket
+
+import pytest
+from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
+from tidefs.tests.tidy.packages import ROOT
+
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+
+TUTORIAL = ROOT / "docs" / "tutorial.md"
+BLOCK = re.compile(r"^(<!-- The output depends on timing. -->\n)?```console\n(.*?)^```$", re.M | re.S)
+STEP = re.compile(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+PROGRESS = re.compile(r"^waiting for .*\n", re.MULTILINE)
+VARIABLE = re.compile(r"unix:\S+|\b[0-9a-f]{16}\b|(leader|follower) +(-|[\d.]+ \w+)|[\d.]+( \w?i?B)?")
+
+MAKE = """
+make() {{
+    case $1 in
+    test) command make -C {root} --dry-run test ;;  # it would run this test again
+    *) command make -C {root} DIR="$PWD/tide" MNT="$PWD/mnt" "$@" ;;
+    esac
+}}
+"""
+
+
+def as_printed(output, directory):
+    """Without lines of progress, and with the directory and the host name of the tutorial."""
+    output = PROGRESS.sub("", output).replace(str(directory), "/tmp/tutorial")
+    output = re.sub(r"unix:\S+/", "unix:/tmp/tutorial/cluster/run/", output)
+    return re.sub(rf"(?<= ){re.escape(socket.gethostname())}(?=\s)", "alpha", output)
+
+
+def masked_lines(output):
+    return [" ".join(VARIABLE.sub("#", line).split()) for line in output.splitlines()]
+
+
+def with_outputs(page, outputs):
+    remaining = iter(outputs)
+
+    def rewrite(block):
+        steps = "".join(f"$ {command}\n{next(remaining)}" for command, _ in STEP.findall(block[2]))
+        return f"{block[1] or ''}```console\n{steps}```"
+
+    return BLOCK.sub(rewrite, page)
+
+
+def test_the_tutorial(stage):
+    page = TUTORIAL.read_text()
+    steps = [(*step, bool(note)) for note, text in BLOCK.findall(page) for step in STEP.findall(text)]
+    commands = [command for command, _, _ in steps]
+    results = run_in_shell(commands, stage)
+    assert_all_succeeded(commands, results)
+    outputs = [as_printed(result.output, stage) for result in results]
+    if os.environ.get("REWRITE_SCRIPTS"):
+        TUTORIAL.write_text(with_outputs(page, outputs))
+        return
+    for (command, shown, depends_on_timing), output in zip(steps, outputs, strict=True):
+        if not depends_on_timing:
+            assert set(masked_lines(shown)) <= set(masked_lines(output)), f"{command}\n{output}"
+            assert command.startswith(("tidefs", "for")) or bool(shown) == bool(output), command
+
+
+def test_the_readme(stage):
+    blocks = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "README.md").read_text(), re.M | re.S)
+    commands = "".join(blocks).splitlines()
+    shutil.copy(ROOT / "README.md", stage)
+    shutil.copytree(ROOT / "docs", stage / "docs")
+    results = run_in_shell(commands, stage, MAKE.format(root=shlex.quote(str(ROOT))))
+    assert_all_succeeded(commands, results)
+    assert any("README.md" in result.output for result in results if "ls" in result.command)
