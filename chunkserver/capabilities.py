@@ -1,7 +1,7 @@
-"""Which chunks a client may use: those for which it shows a capability.
+"""Capability checks: a client may use only the chunks for which it presents a capability.
 
-Before each snapshot the leader retires its keys. A capability of a retired key allows reading and
-syncing only. So no capability to write a chunk of a snapshot exists, at any version.
+The leader retires its keys before each snapshot. A capability under a retired key allows only reads
+and syncs, so no client can write a chunk of a snapshot, at any version.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Handler = Callable[[Incoming], Awaitable[None] | None]
 
 
 class CapabilityCheck:
-    """That of one chunkserver. The leader tells it the keys, and that they still count."""
+    """The capability check of one chunkserver. The leader supplies the keys and confirms them."""
 
     def __init__(self) -> None:
         self._keys: Keys | None = None
@@ -44,22 +44,23 @@ class CapabilityCheck:
         self._heard_s = -math.inf
 
     def told(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
-        """The keys of the leader, which has none while everybody may use the cluster."""
+        """Store the leader's keys. ``keys`` is None in an unsecured cluster."""
         self._keys, self._retired = keys, retired
         self.still_valid()
 
     def still_valid(self) -> None:
-        """The leader has answered. While it does not, a machine may have lost access."""
+        """Record a reply from the leader. Without replies, a revocation could go unnoticed."""
         self._heard_s = trio.current_time()
 
     def access(self, speaker: Speaker) -> Access | None:
-        """Any client with an identity may connect: what counts are its capabilities."""
+        """Admit every client that has an identity, because its capabilities are checked per
+        request. Admit a server only if the leader lists it."""
         keys = self._keys
         is_known = speaker.role == CLIENT or (keys is not None and speaker.number in keys.servers)
         return Access(speaker.number, "") if is_known else None
 
     def handling(self, handler: Handler) -> Handler:
-        """``handler``, for what a client may do."""
+        """Wrap ``handler`` so that the capabilities of each client request are checked first."""
 
         def checked(incoming: Incoming) -> Awaitable[None] | None:
             speaker = incoming.peer.speaker
@@ -71,14 +72,12 @@ class CapabilityCheck:
 
     def _check(self, number: int, request: object) -> None:
         if trio.current_time() - self._heard_s > SESSION_LEASE_MS / 1000:
-            raise TideError(
-                Code.UNAVAILABLE, "this chunkserver has not heard from the leader for too long"
-            )
+            raise TideError(Code.UNAVAILABLE, "this chunkserver has lost contact with the leader")
         keys = self._keys
         if keys is None:
             if number == OWNER:
-                return  # the cluster is being closed
-            raise TideError(Code.UNAVAILABLE, "this chunkserver has no keys of the leader yet")
+                return  # mutual TLS is being enabled
+            raise TideError(Code.UNAVAILABLE, "this chunkserver has not received the leader's keys")
         if isinstance(request, ReadChunk | LocateChunk | GetFingerprints | GetChunkRanges):
             self._require(keys, request.capability, request.handle, TO_READ)
         elif isinstance(request, SyncChunk):
@@ -103,4 +102,4 @@ class CapabilityCheck:
     def _require_write(self, keys: Keys, request: WriteChunk | CloneChunk | AssembleChunk) -> None:
         if not allows(request.capability, keys.keys, request.handle, TO_WRITE):
             self._require(keys, request.capability, request.handle, TO_WRITE)
-            raise in_snapshot(request.handle, request.version)  # its key is retired
+            raise in_snapshot(request.handle, request.version)  # the capability's key is retired

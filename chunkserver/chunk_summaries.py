@@ -1,4 +1,4 @@
-"""GetFingerprints and GetChunkRanges: what a client needs to know of a chunk to skip its bytes."""
+"""GetFingerprints and GetChunkRanges: chunk summaries that let a client skip data in a transfer."""
 
 from functools import partial
 from itertools import groupby
@@ -12,18 +12,18 @@ from .disks.stores import Stores
 
 
 async def fingerprints(store: Stores, request: GetFingerprints) -> list[Segment]:
-    """The segments of the range, as far as the chunk goes. INVALID, NOT_SUPPORTED."""
+    """Return the segments of the range, up to the chunk's end. Raises INVALID or NOT_SUPPORTED."""
     offset, length = request.offset, request.length
     if not (0 <= length <= FINGERPRINTED_MAX_BYTES and 0 <= offset <= CHUNK_BYTES - length):
         raise TideError(Code.INVALID, f"fingerprints of {length} bytes at {offset} of a chunk")
     if not 0 <= request.seed < SEED_END:
-        raise TideError(Code.INVALID, f"a seed of {request.seed}")
+        raise TideError(Code.INVALID, f"seed {request.seed} is out of range")
     return await cut(partial(store.read, request.handle), offset, offset + length, request.seed)
 
 
 async def stored_ranges(store: Stores, handle: int) -> list[tuple[int, int]]:
-    """The runs of blocks that are not holes."""
-    # With the lock, writes at older versions are complete.
+    """Return the (start, end) of each run of blocks that are not holes."""
+    # Once the lock is held, all writes at older versions are complete.
     async with store.loaded(handle) as chunk, chunk.lock:
         sums = list(chunk.sums)
     found, start = [], 0

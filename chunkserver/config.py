@@ -12,48 +12,70 @@ from .storage.store import SEGMENT_BYTES
 
 
 class ChunkserverConfig(Config, frozen=True, kw_only=True):
-    """The keys of the file. Those with a default are optional."""
+    """The configuration of one chunkserver. Keys with a default are optional."""
 
     cluster: str
+    """The id of the cluster. It must be the same on all servers."""
     server: int
+    """The id of this chunkserver: a number from 1 to 2^63 - 1 that is unique in the cluster."""
     data: str
+    """The data directory, which is the chunkserver's first disk. An empty directory is formatted at
+    the first start."""
     listen: list[str]
+    """The addresses on which the chunkserver accepts connections: ``tcp:HOST:PORT`` or
+    ``unix:/PATH``. Port 0 selects a free port."""
     metaservers: list[str]
+    """The addresses of one or more metaservers. The chunkserver learns the others from them."""
     host: str = ""
-    """The name of this machine: processes on it connect by the ``unix:`` addresses."""
+    """The name of this machine. Processes with the same host name connect through the ``unix:``
+    addresses."""
     capacity: Size | None = None
-    """The largest part of each disk that the server uses; without it, the whole disk."""
+    """The maximum space that the chunkserver uses on each disk. By default it uses the whole
+    disk."""
     disks: tuple[str, ...] = ()
-    """Further directories for chunks, beside ``data``."""
+    """The absolute paths of additional directories for replicas, besides ``data``: one for each
+    disk."""
     disk_table: str = ""
-    """A file outside the disks that lists them; by default beside the configuration file."""
+    """The path of a file, outside the disks, in which the chunkserver lists its disks. The default
+    is the path of the configuration file with the suffix ``.disks`` in place of ``.toml``."""
     labels: tuple[str, ...] = ()
-    """What it may fail together with, such as ``rack=a`` (`fs/labels.py`)."""
+    """``KEY=VALUE`` labels, such as ``rack=a``, that define the failure domains of the
+    chunkserver."""
     log_level: str = "info"
+    """The lowest severity that is logged: ``debug``, ``info``, ``warning`` or ``error``."""
     metrics: str = ""
-    """The address of the HTTP endpoint for Prometheus; empty: there is none."""
+    """The address of the HTTP endpoint for Prometheus: ``HOST:PORT``, or ``PORT`` for 127.0.0.1.
+    Empty disables the endpoint."""
     identity: str = ""
-    """A directory with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    """The directory that holds the server's ``certificate.pem`` and ``key.pem``. If set, all TCP
+    connections use mutual TLS."""
     access: str = ""
-    """The directory with the authority (`fs/access/authority_files.py`), if that is another one."""
+    """The directory that holds ``authority.pem``, the certificate of the cluster's authority. The
+    default is the ``identity`` directory. Requires ``identity``."""
     ready_file: str = ""
+    """A file to which the chunkserver writes its process id and addresses, as JSON, once it accepts
+    connections. Empty: no file is written."""
     journal_segment: Size = Size(SEGMENT_BYTES)
+    """The size of one segment file of the journal. It must exceed the largest journal record, which
+    is slightly over 4 MiB."""
     scrub: Size = Size(4 * MIB)
-    """How many bytes a second the background check reads; 0 switches it off."""
+    """The number of bytes per second that the scrub reads on each disk to verify checksums in the
+    background. 0 disables the scrub."""
 
     def check(self, name: str) -> None:
-        """Check the values. BAD_CONFIG names the file ``name``, the key and what is wrong."""
+        """Validate the values. Raises BAD_CONFIG, which names the file ``name``, the key and the
+        fault."""
         for key, good, why in (
             ("cluster", bool(self.cluster), "must be the id of the cluster"),
             ("server", 0 < self.server < 1 << 63, "must be between 1 and 2^63 - 1"),
-            ("data", bool(self.data), "must name a folder"),
+            ("data", bool(self.data), "must name a directory"),
             ("disks", all(one.startswith("/") for one in self.disks), "must be absolute paths"),
             ("disks", len(self.disks) < DISKS_MAX, f"must be fewer than {DISKS_MAX}"),
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
             ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
-            ("access", bool(self.identity) or not self.access, "goes with identity"),
+            ("access", bool(self.identity) or not self.access, "requires the key identity"),
             (
                 "journal_segment",
                 self.journal_segment > RECORD_MAX_BYTES,

@@ -1,7 +1,7 @@
-"""The damaged blocks of this server that the leader has to hear of.
+"""Collects the damaged blocks that this chunkserver must report to the leader.
 
-As soon as it hears of one, it has the replica replaced, and nobody would ever know of the others.
-So a chunk with a damaged block is read as a whole before the first one is reported.
+The leader replaces a replica at the first report, after which its other damaged blocks could not be
+found. A chunk with a damaged block is therefore read completely before it is reported.
 """
 
 import logging
@@ -17,7 +17,7 @@ from .storage.chunk import DamagedError
 from .storage.scrub import damaged_blocks
 
 TELL_AGAIN_S = 60.0
-"""A damaged block may be read many times until its replica is replaced."""
+"""Suppresses repeated reports: a damaged block can be read often until its replica is replaced."""
 CHUNKS_REMEMBERED = 1_000
 
 log = logging.getLogger(__name__)
@@ -32,21 +32,21 @@ class DamagedBlock(NamedTuple):
 
 
 class DamageReports:
-    """What was found, until it is reported."""
+    """The damaged blocks that were found and not reported yet."""
 
     def __init__(self, changed: Callable[[], None]) -> None:
         """``changed`` is called when there is something to report."""
         self._changed = changed
         self._found: dict[DamagedBlock, None] = {}
         self._told_s: dict[int, dict[int, float]] = {}
-        """By chunk and offset, when the leader was told."""
+        """The time of the last report, by chunk handle and offset."""
         self._suspects: dict[int, None] = {}
-        """Chunks that are still to be read as a whole."""
+        """The chunks that must still be read completely."""
         self._reading = 0
         self._suspected = trio.Event()
 
     def found(self, error: DamagedError) -> None:
-        """A block does not match its checksum."""
+        """Record a block that does not match its checksum."""
         block = DamagedBlock(error.handle, error.version, error.offset)
         told_s = self._told_s.get(block.handle, {}).get(block.offset, -TELL_AGAIN_S)
         if block in self._found or trio.current_time() - told_s < TELL_AGAIN_S:
@@ -58,7 +58,7 @@ class DamageReports:
             self._suspected.set()
 
     async def complete(self, stores: Stores) -> None:
-        """For ever: find the other damaged blocks of the same chunks."""
+        """Scan each suspect chunk for further damaged blocks, until cancelled."""
         while True:
             await self._suspected.wait()
             self._suspected = trio.Event()
@@ -68,13 +68,13 @@ class DamageReports:
                     async with stores.using(self._reading) as store:
                         await damaged_blocks(store, self._reading)
                 except TideError as error:
-                    log.info("chunk %016x was not read to its end: %s", self._reading, error)
+                    log.info("chunk %016x could not be read completely: %s", self._reading, error)
                 del self._suspects[self._reading]
                 self._reading = 0
                 self._changed()
 
     def take(self) -> ReportBad | None:
-        """What is to be reported next, of one chunk; None: nothing."""
+        """Remove and return the next report, which covers one chunk. None if no report is ready."""
         handle = next((one.handle for one in self._found if one.handle not in self._suspects), 0)
         if not handle:
             return None
@@ -89,16 +89,16 @@ class DamageReports:
         return ReportBad(handle, version, offsets[0], tuple(offsets[1:]))
 
     def give_back(self, report: ReportBad) -> None:
-        """The leader did not get it."""
+        """Queue a report again that did not reach the leader."""
         for offset in (report.offset, *report.others):
             self._found[DamagedBlock(report.handle, report.version, offset)] = None
 
     def replaced(self, handle: int) -> None:
-        """The chunk has another content. If that is damaged as well, it will be met again."""
+        """Forget the damage of a chunk whose content was replaced. New damage is detected anew."""
         self._told_s.pop(handle, None)
         for block in [block for block in self._found if block.handle == handle]:
             del self._found[block]
 
     def begin(self) -> None:
-        """There is another leader, or this one has forgotten what it was told."""
+        """Forget which blocks were reported: the leader has changed, or has dropped the reports."""
         self._told_s.clear()

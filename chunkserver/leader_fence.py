@@ -1,7 +1,7 @@
-"""The term fence: requests of a metaserver count only if it leads in the highest known term.
+"""The term fence: accepts metaserver requests only from the leader of the highest known term.
 
-The highest term is stored on each disk. So a leader of an earlier term is refused after a restart,
-too: it may be cut off from its group and not know that another one leads.
+The highest term is stored on each disk, so a leader of an earlier term is refused even after a
+restart. Such a leader may be partitioned from its group, and unaware of its successor.
 """
 
 import logging
@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 class TermFence:
-    """``term`` is the highest term of a leader that this server registered with."""
+    """The fence of one chunkserver. ``term``: the highest term in which it has registered."""
 
     def __init__(self, files: ServerFiles, term: int = 0) -> None:
         self.term = term
@@ -28,9 +28,9 @@ class TermFence:
         self._registered = trio.Event()
 
     async def check(self, peer: Peer) -> None:
-        """Return when requests on this connection may be carried out; otherwise NOT_LEADER."""
+        """Return once requests on this connection may be executed, or raise NOT_LEADER."""
         if peer is self._registering:
-            # The leader may send a request right behind its answer to the registration.
+            # The leader may send a request immediately after its reply to the registration.
             await self._registered.wait()
         if peer is not self._leader:
             raise TideError(
@@ -41,7 +41,7 @@ class TermFence:
 
     @contextmanager
     def registering(self, peer: Peer) -> Iterator[None]:
-        """During the registration with ``peer`` its requests wait for ``accept`` or the end."""
+        """Delay the requests of ``peer`` until the registration in this context has ended."""
         self._leader, self._registering, self._registered = None, peer, trio.Event()
         try:
             yield
@@ -50,10 +50,10 @@ class TermFence:
             self._registered.set()
 
     async def accept(self, peer: Peer, term: int) -> None:
-        """``peer`` leads in ``term``; from now on its requests are carried out.
+        """Accept ``peer`` as the leader of ``term``, so that its requests are executed.
 
-        NOT_LEADER when a later term is known. The term is on stable storage when this returns,
-        unless the disk is full.
+        Raises NOT_LEADER if a later term is known. The term is on stable storage on return, unless
+        the disk is full.
         """
         if term < self.term:
             raise TideError(
@@ -65,15 +65,13 @@ class TermFence:
             try:
                 await self._files.write(TERM, b"%d\n" % term)
             except TideError as error:  # a chunkserver with a full disk still serves reads
-                log.warning(
-                    "term %d is not stored, and known until the next start only: %s", term, error
-                )
+                log.warning("cannot store term %d, so a restart will forget it: %s", term, error)
             self.term = term
         self._leader = peer
 
 
 async def load_term_fence(files: ServerFiles) -> TermFence:
-    """The fence with the term that was stored last."""
+    """Return a fence with the highest stored term."""
     try:
         return TermFence(files, await files.read_highest(TERM) or 0)
     except TideError as error:

@@ -1,4 +1,4 @@
-"""One chunkserver on given ports: opens the disks, composes the parts, listens."""
+"""Runs one chunkserver on the given ports: opens the disks, wires the components, listens."""
 
 import logging
 from collections.abc import Callable
@@ -44,10 +44,11 @@ async def run_node(
 ) -> None:
     """Serve until ``stopping`` is set, then write everything to stable storage.
 
-    Cancellation has the effect of a kill. ``task_status`` is started with the addresses as soon as
-    the server listens. TideError: FOREIGN_FOLDER or CORRUPT for the data directory, INVALID for an
-    address that cannot be listened on, DEVICE_ERROR when no disk is left.
-    ``ports.disk`` is the data directory; further disks need ``directories``.
+    Cancellation has the effect of a kill. ``task_status`` receives the addresses as soon as the
+    server listens. ``ports.disk`` is the data directory; additional disks require ``directories``.
+
+    Raises FOREIGN_FOLDER or CORRUPT for the data directory, INVALID for an unusable listen address,
+    and DEVICE_ERROR when no disk is left.
     """
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     settings = Settings(config.server, config.capacity, config.journal_segment, files_max)

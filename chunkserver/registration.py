@@ -1,4 +1,4 @@
-"""Registration with the metaserver that leads, heartbeats, and reports about chunks.
+"""Registers the chunkserver with the leader, and sends heartbeats and chunk reports.
 
 The leader sends its own requests over the same connection. When the connection ends, the
 chunkserver searches for the leader again.
@@ -39,7 +39,7 @@ class _Registration(NamedTuple):
 
 
 class Reporter:
-    """Reports to whichever metaserver leads."""
+    """Reports to the current leader."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Reporter:
     # --- what to report ------------------------------------------------------------------------
 
     def chunk_changed(self, handle: int) -> None:
-        """A chunk is new here or has changed: report it at once."""
+        """Report a new or changed replica immediately."""
         self._damage.replaced(handle)
         self._changed_chunks[handle] = None
         self._wake_up()
@@ -120,7 +120,7 @@ class Reporter:
             except TideError as error:
                 if error.code is not Code.MALFORMED or not self._labels:
                     raise
-                # The first release knows no labels, and refuses what it does not know.
+                # Release 0.1 has no labels, and rejects unknown fields.
                 answer = await peer.call(replace(request, labels=()))
             await fence.accept(peer, answer.term)
             await self._floor.set(answer.floor)
@@ -131,8 +131,9 @@ class Reporter:
         return _Registration(peer, answer.heartbeat_ms)
 
     async def _keep_informed(self, registration: _Registration, store: Stores) -> None:
-        """Send reports and heartbeats until the leader cannot be reached: TideError. Return when
-        replicas have appeared or disappeared with a disk: only a new registration reports that."""
+        """Send reports and heartbeats. Raises TideError when the leader is unreachable. Returns
+        when replicas have appeared or disappeared with a disk, which requires a new
+        registration."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._changed_chunks.clear()
         self._sends_time = True
@@ -163,7 +164,7 @@ class Reporter:
         for start in range(0, max(len(handles), complete), REPORT_CHUNKS_PER_MESSAGE):
             some = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
             last = complete and start + len(some) == len(handles)
-            if store.creation_floor is None:  # the leader must hear of the failed disk first
+            if store.creation_floor is None:  # the failed disk must be reported first
                 return listed
             await peer.call(ReportChunks(store.reports(some), last))
             if trio.current_time() >= next_beat:
@@ -193,12 +194,12 @@ class Reporter:
             await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns=wall_ns))
         except TideError as error:
             if error.code is Code.MALFORMED and self._sends_time:
-                self._sends_time = False  # release 0.1 refuses fields that it does not know
+                self._sends_time = False  # release 0.1 rejects unknown fields
                 await self._send_heartbeat(peer, store)
                 return
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise
-            # It answers, so it is alive: it may be confirming that it still leads.
+            # The leader replied, so it is alive. It may be confirming its leadership.
             log.debug("%s: %s", peer.name, error)
         else:
             self._floor.heard()

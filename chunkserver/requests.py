@@ -1,5 +1,8 @@
-"""The requests that a chunkserver answers: reads, writes and syncs from clients and other
-chunkservers; versions, deletions and copies from the metaserver."""
+"""Dispatches the requests that a chunkserver serves.
+
+Clients and other chunkservers send reads, writes and syncs. The leader sends version changes,
+deletions and copies.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
@@ -70,7 +73,7 @@ FINGERPRINTINGS_MAX = 4
 
 
 class Service:
-    """Dispatches requests. ``on_chunk_changed``: the metaserver must hear of this chunk."""
+    """Dispatches requests. ``on_chunk_changed`` is called for a chunk that must be reported."""
 
     def __init__(
         self,
@@ -98,7 +101,8 @@ class Service:
         self._ahead = FetchedAhead(store, peers, tasks)
         self._clones = trio.CapacityLimiter(CLONES_MAX)
         self._leader_clones = trio.CapacityLimiter(CLONES_MAX)
-        """Separate, because a client can delay its clones by naming sources that do not answer."""
+        """A separate limiter, because a client can stall its clones by naming unresponsive
+        sources."""
         self._fingerprintings = trio.CapacityLimiter(FINGERPRINTINGS_MAX)
         write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
         self._handlers: dict[type[Request[Any]], Handler] = {
@@ -175,7 +179,7 @@ class Service:
         assert isinstance(incoming.request, ApplyToDisk)
         incoming.reply(await self._disks.apply(incoming.request))
 
-    # --- bytes ---------------------------------------------------------------------------------
+    # --- data ----------------------------------------------------------------------------------
 
     def _read(self, incoming: Incoming) -> Awaitable[None] | None:
         request = incoming.request
@@ -217,7 +221,8 @@ class Service:
         incoming.reply(Done())
 
     def _clone(self, incoming: Incoming) -> Awaitable[None]:
-        """The clone of a client is a write. That of the leader is the copy-on-write of a chunk."""
+        """Handle CloneChunk. A client's clone counts as a write; the leader's is a
+        copy-on-write."""
         request, floor = incoming.request, self._floor
         assert isinstance(request, CloneChunk)
         if incoming.peer.remote.role == METASERVER:
@@ -236,7 +241,7 @@ class Service:
         assert isinstance(request, CloneChunk)
         async with limiter:
             digest = await clone_chunk(self._store, self._peers, self._server, request, committing)
-        # No write to the new chunk has come in yet.
+        # The new chunk has received no write yet.
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))
 
@@ -278,7 +283,7 @@ class Service:
         request = incoming.request
         assert isinstance(request, SetVersion)
         if request.cut > CHUNK_BYTES:
-            raise TideError(Code.INVALID, f"a cut at {request.cut} is behind the chunk's end")
+            raise TideError(Code.INVALID, f"truncation at {request.cut} exceeds the chunk size")
         entry = self._store.entry(request.handle)
         await self._store.set_version(
             request.handle, request.version_min, request.version, request.cut
@@ -294,7 +299,7 @@ class Service:
         version = self._recent_version(request.handle, request.version)
         if version != request.version:
             raise stale_version(request.handle, version, f"{request.version:x}")
-        # With the lock, writes at older versions are complete.
+        # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
             lost = self._store.lost(request.handle)
             incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
@@ -303,7 +308,7 @@ class Service:
         request = incoming.request
         assert isinstance(request, FetchAhead)
         if not request.sources or request.bytes_per_s < 1:
-            raise TideError(Code.INVALID, "fetching needs a source and a speed")
+            raise TideError(Code.INVALID, "FetchAhead needs a source and a rate")
         handle = ChunkHandle(request.handle)
         await self._ahead.fetch(handle, request.sources, request.bytes_per_s)
         incoming.reply(Done())
@@ -312,7 +317,7 @@ class Service:
         request = incoming.request
         assert isinstance(request, DigestChunk)
         self._recent_version(request.handle, request.version)
-        # With the lock, writes at older versions are complete.
+        # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
             incoming.reply(ChunkDigest(digest_of(chunk.sums)))
 
@@ -335,15 +340,14 @@ class Service:
         async with self._copies:
             if not await self._ahead.complete(handle, version, request.sources):
                 await copy_chunk(self._store, self._peers, handle, version, request.sources)
-        # The metaserver grants no writes to a chunk while it is copied: the first one is still to
-        # come.
+        # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)
         incoming.reply(Done())
 
 
 def _handles_of(request: Request[Any]) -> Iterable[int]:
-    """The chunks that a request names."""
+    """Return the handles of the chunks that a request names."""
     if isinstance(request, DeleteChunks):
         return [handle for handle, _ in request.chunks]
     if isinstance(request, CloneChunk):

@@ -1,4 +1,4 @@
-"""The chunkserver process: the ``tidefs chunkserver`` command, and a clean end at SIGTERM."""
+"""The chunkserver process: the ``tidefs chunkserver`` command, and clean shutdown on SIGTERM."""
 
 import os
 import resource
@@ -41,14 +41,14 @@ from .node import run_node
 def chunkserver(config_path: str) -> None:
     """Run one chunkserver in the foreground, for a service manager.
 
-    At SIGTERM or SIGINT it writes everything to stable storage and exits. To start a whole cluster
-    on this machine, use `tidefs up`: it also writes the configuration files.
+    On SIGTERM or SIGINT, the chunkserver writes everything to stable storage and exits. To start a
+    whole cluster on this machine, use `tidefs up`, which also writes the configuration files.
     """
     trio.run(_run_server, config_path)
 
 
 async def _run_server(config_path: str) -> None:
-    """Serve until SIGTERM or SIGINT. TideError says why it cannot."""
+    """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
     set_up(config.log_level)
@@ -82,7 +82,7 @@ async def _run_node(
     *,
     task_status: trio.TaskStatus[list[str]],
 ) -> None:
-    # the other half is for connections
+    # Half of the file descriptors are left for connections.
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
     await run_node(
         config,

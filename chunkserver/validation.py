@@ -1,4 +1,4 @@
-"""Checks of the values in requests that create or change a chunk, before anything is done. Pure."""
+"""Validates the fields of requests that create or change a chunk. Pure."""
 
 from collections.abc import Sequence
 
@@ -9,20 +9,20 @@ from ..fs.messages.places import ServerPlace
 
 NUMBER_END = 1 << 63
 PLACES_MAX = 4 * REPLICAS_MAX
-"""A chunk has more replicas than it needs while it is moved, and after servers have returned."""
+"""A chunk has surplus replicas during a move, and after servers have returned."""
 ADDRESSES_MAX = 64
 ADDRESS_MAX = 512
-"""Characters. Addresses that cannot be reached are logged."""
+"""The maximum length of an address in characters. Unreachable addresses are logged."""
 
 
 def check_new_chunk(handle: int, version: int) -> None:
-    """INVALID unless a chunk can have this handle and this version."""
+    """Raise INVALID unless the handle and the version are in range."""
     if not (0 < handle < NUMBER_END and 0 < version < NUMBER_END):
         raise TideError(Code.INVALID, f"no chunk has handle {handle:x} and version {version:x}")
 
 
 def check_places(places: Sequence[ServerPlace]) -> None:
-    """INVALID unless the list can be the replicas of a chunk."""
+    """Raise INVALID unless the list is a plausible list of replica locations."""
     if len(places) > PLACES_MAX:
         raise TideError(Code.INVALID, f"{len(places)} replicas; the limit is {PLACES_MAX}")
     for place in places:
@@ -39,7 +39,7 @@ def check_places(places: Sequence[ServerPlace]) -> None:
 
 
 def check_sources(sources: Sequence[ChunkSource]) -> None:
-    """INVALID unless a chunk can be assembled from these."""
+    """Raise INVALID unless the list is a valid list of sources for AssembleChunk."""
     if len(sources) > ASSEMBLED_SOURCES_MAX:
         detail = f"{len(sources)} sources; the limit is {ASSEMBLED_SOURCES_MAX}"
         raise TideError(Code.INVALID, detail)

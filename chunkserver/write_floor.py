@@ -1,12 +1,12 @@
-"""The write floor: chunks that were granted at an old version cannot be written any more.
+"""The write floor: a chunk version at or below which all writes are refused.
 
-When a snapshot is made, clients may still write to its chunks, at the versions that they were
-granted. So the leader first names a version to all chunkservers, and from then on only grants above
-it count. The floor is stored on disk. A client can name any version, so the capabilities to write
-end at the same time (``capabilities.py``).
+When a snapshot is created, clients may still hold write grants for its chunks. The leader therefore
+first sends a floor to all chunkservers, after which only grants above the floor are valid. The
+floor is stored on disk. A client can claim any version, so write capabilities are revoked at the
+same time (``capabilities.py``).
 
-A chunkserver that the leader does not reach may not have heard of it. So it takes no write at all
-when it has not heard from the leader for the lease of a session, and the leader waits for so long.
+A chunkserver that the leader cannot reach may have missed a new floor. It therefore refuses all
+writes after one session lease without contact, and the leader waits for that long.
 """
 
 import logging
@@ -23,10 +23,10 @@ log = logging.getLogger(__name__)
 
 
 class WriteFloor:
-    """That of one chunkserver."""
+    """The write floor of one chunkserver."""
 
     def __init__(self, files: ServerFiles, version: int | None = None) -> None:
-        """``version`` None: no leader has registered this chunkserver yet."""
+        """``version`` is None if the chunkserver has never registered with a leader."""
         self._files = files
         self._version = version
         self._heard_s = float("-inf")
@@ -38,12 +38,12 @@ class WriteFloor:
         return self._version
 
     def heard(self) -> None:
-        """The leader has answered."""
+        """Record a reply from the leader."""
         self._heard_s = trio.current_time()
 
     async def set(self, version: int) -> None:
-        """Take no more writes at this version or an older one. It is on stable storage when this
-        returns, and no clone that the former floor allowed is still to replace a chunk."""
+        """Refuse writes at or below this version. On return the floor is durable, and no clone that
+        the previous floor admitted can still replace a chunk."""
         if self._version is None or version > self._version:
             await self._files.write(FLOOR, b"%d\n" % version)
             self._version = max(version, self._version or 0)
@@ -52,9 +52,11 @@ class WriteFloor:
 
     @asynccontextmanager
     async def held(self, handle: int, version: int, since: int | None) -> AsyncIterator[None]:
-        """For the last step of a change that takes time: ``set`` waits for it. ``since``: the floor
-        at which the change was admitted. TideError as for ``check``, also if the floor has risen,
-        because the client chooses ``version``."""
+        """Enclose the commit of a long-running change, so that ``set`` waits for it.
+
+        ``since`` is the floor at which the change was admitted. Raises as ``check`` does, and also
+        if the floor has risen, because the client chooses ``version``.
+        """
         self.check(handle, version)
         if since != self._version:
             raise in_snapshot(handle, version)
@@ -67,19 +69,17 @@ class WriteFloor:
             commit.set()
 
     def check(self, handle: int, version: int) -> None:
-        """TideError: a chunk cannot be written at this version."""
+        """Raise TideError if the chunk cannot be written at this version."""
         if self._version is None:
             return
         if version <= self._version:
             raise in_snapshot(handle, version)
         if trio.current_time() - self._heard_s > SESSION_LEASE_MS / 1000:
-            raise TideError(
-                Code.UNAVAILABLE, "this chunkserver has not heard from the leader for too long"
-            )
+            raise TideError(Code.UNAVAILABLE, "this chunkserver has lost contact with the leader")
 
 
 def in_snapshot(handle: int, version: int) -> TideError:
-    """The error for a write under a grant from before a snapshot."""
+    """Build the error for a write under a grant that predates a snapshot."""
     return TideError(
         Code.STALE_VERSION,
         f"chunk {handle:016x} may be in a snapshot: a write at version {version:x} needs a new"
@@ -88,5 +88,5 @@ def in_snapshot(handle: int, version: int) -> TideError:
 
 
 async def load_write_floor(files: ServerFiles) -> WriteFloor:
-    """The floor that was stored last. CORRUPT: it cannot be read."""
+    """Return the highest stored floor. Raises CORRUPT if it cannot be read."""
     return WriteFloor(files, await files.read_highest(FLOOR))

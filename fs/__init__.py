@@ -1,1 +1,1 @@
-"""What all parts of TideFS share: values, messages, the RPC protocol, and the ports."""
+"""Code that all parts of TideFS share: values, messages, the RPC protocol, and the ports."""

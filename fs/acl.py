@@ -1,12 +1,11 @@
-"""POSIX access control lists: their format, and how a list and the mode of a file depend on each
-other.
+"""POSIX access control lists: their format, and their relation to the mode of a file. Pure.
 
-acl(5) has the rules, linux/posix_acl_xattr.h the format: a version, then the entries in the order
-of ``Tag``, each with tag, permissions and id, little endian. Pure.
+acl(5) defines the rules, and linux/posix_acl_xattr.h the format: a version, then the entries in the
+order of ``Tag``, each with tag, permissions and id, little endian.
 
-The permission bits of the mode always agree with the list. The bits of the owner and of others are
-entries of the list; the bits of the group are its mask, or the entry of the owning group when there
-is no mask. A list with only these three entries says no more than the mode and is not stored.
+The permission bits of the mode always agree with the ACL. The bits of the owner and of others are
+ACL entries; the group bits are the mask, or the entry of the owning group if there is no mask. An
+ACL with only these three entries is equivalent to the mode and is not stored.
 """
 
 import struct
@@ -34,7 +33,7 @@ _RWX = 7
 
 
 class Tag(IntEnum):
-    """Who an entry is for: the numbers of linux/posix_acl.h, in the order of a list."""
+    """The type of an ACL entry: the values of linux/posix_acl.h, in the order of an ACL."""
 
     USER_OBJ = 0x01
     USER = 0x02
@@ -60,7 +59,7 @@ Acl: TypeAlias = tuple[AclEntry, ...]
 
 
 class Born(NamedTuple):
-    """The initial mode and lists of a new inode; None: no such list."""
+    """The initial mode and ACLs of a new inode. An absent ACL is None."""
 
     mode: int
     access: Acl | None
@@ -71,7 +70,7 @@ class Born(NamedTuple):
 
 
 def decode(value: Buffer) -> Acl:
-    """The list in an extended attribute; it may be empty. INVALID says what is wrong with it."""
+    """Decode an extended attribute as an ACL, which may be empty. Raises INVALID."""
     if len(value) < _HEADER.size or (len(value) - _HEADER.size) % _ENTRY.size:
         raise _invalid(f"{len(value)} bytes are not a whole number of entries")
     (version,) = _HEADER.unpack_from(value)
@@ -84,7 +83,7 @@ def decode(value: Buffer) -> Acl:
 
 
 def encode(acl: Acl) -> bytes:
-    """The value of the extended attribute."""
+    """Encode an ACL as the value of its extended attribute."""
     return _HEADER.pack(_VERSION) + b"".join(_ENTRY.pack(*entry) for entry in acl)
 
 
@@ -101,7 +100,7 @@ def _entry(tag: int, permissions: int, number: int) -> AclEntry:
 
 
 def _check(acl: Acl) -> None:
-    """The rules of acl_valid(3)."""
+    """Check the rules of acl_valid(3)."""
     tags = [entry.tag for entry in acl]
     if tags != sorted(tags):
         raise _invalid("its entries are not in order")
@@ -131,7 +130,7 @@ def mode_bits(acl: Acl) -> int:
 
 
 def is_minimal(acl: Acl) -> bool:
-    """Whether the list says no more than the mode."""
+    """Whether the ACL is equivalent to the mode."""
     return len(acl) == len(_ONCE)
 
 
@@ -145,11 +144,10 @@ def with_mode(acl: Acl, mode: int) -> Acl:
 
 
 def born(mode: int, umask: int, inherited: Acl | None, *, is_directory: bool) -> Born:
-    """The initial mode and lists of an inode that is created in a directory with the default
-    ``inherited``.
+    """Return the mode and ACLs of a new inode in a directory whose default ACL is ``inherited``.
 
-    acl(5), "Object creation and default ACLs": without a default list the umask applies. With one,
-    the new inode inherits it, without the permissions that ``mode`` does not have.
+    acl(5), "Object creation and default ACLs": without a default ACL, the umask applies. Otherwise
+    the inode inherits the default ACL, restricted to the permissions in ``mode``.
     """
     if not inherited:
         return Born(mode & ~(umask & PERMISSIONS), None, None)

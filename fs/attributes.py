@@ -5,8 +5,8 @@ from enum import IntEnum
 from .messages.base import Message
 
 MODE_XATTR = b"user.tidefs.mode"
-"""The extended attribute that sets the caching mode of a directory and everything below it. It is
-sent with the attributes below, not stored with the other extended attributes."""
+"""The extended attribute that sets the consistency mode of a directory tree. It is transmitted in
+``Attributes``, and not stored with the other extended attributes."""
 SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""
 
@@ -27,7 +27,7 @@ class Attributes(Message):
     """The attributes of one inode, as the metaserver stores them.
 
     ``change`` counts every change of the inode (the change attribute of NFSv4, RFC 8881, section
-    5.8.1.4). ``data_version`` counts only changes of the bytes of a file, or of the entries of a
+    5.8.1.4). ``data_version`` counts only changes of the data of a file, or of the entries of a
     directory.
     """
 
@@ -39,14 +39,14 @@ class Attributes(Message):
     gid: int
     device: int  # st_rdev of a device, otherwise 0
     size: int  # bytes; for a directory the number of its entries
-    stored_bytes: int  # upper bound for one copy of its chunks or inline bytes
+    stored_bytes: int  # upper bound for one replica of its chunks, or its inline data
     atime_ns: int
     mtime_ns: int
     ctime_ns: int
     change: int
     data_version: int
     has_xattrs: bool = True  # False: it has neither extended attributes nor an access control list
-    caching: str = ""  # the caching mode that was set for this directory
+    caching: str = ""  # the consistency mode that was set for this directory
 
 
 def occupied_bytes(size: int, stored_bytes: int) -> int:
@@ -56,11 +56,12 @@ def occupied_bytes(size: int, stored_bytes: int) -> int:
 
 
 def was_only_marked(before: Attributes, now: Attributes) -> bool:
-    """Whether nobody has changed a file since, though it has another version.
+    """Whether a file has a new version although it was not changed.
 
-    When the session of a mount ends that had a file for itself, the metaservers raise the versions
-    of the file, so that everybody reads it again (`metaserver/state/operations/chunks.py`). Every
-    change has a ctime of its own."""
+    When a session ends that held a write lease on a file, the metaservers increment the file's
+    versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). A real change
+    would also have changed the ctime.
+    """
     marks = now.change - before.change
     return (
         now.kind is Kind.FILE

@@ -1,4 +1,4 @@
-"""The blocks of a chunk, each with a checksum of its own. Pure."""
+"""The blocks of a chunk, each of which has its own checksum. Pure."""
 
 from .codec import Buffer, checksum, checksum_of
 from .limits import CHECKSUM_BLOCK_BYTES
@@ -13,9 +13,9 @@ def blocks_below(end: int) -> int:
 
 
 def block_sum(content: Buffer) -> int:
-    """The checksum of a block that begins with ``content`` and is zero behind it.
+    """Return the checksum of ``content`` padded with zeros to a whole block.
 
-    It is never 0, which stands for a block without a checksum.
+    The result is never 0, which marks a block without a checksum.
     """
     if len(content) == BLOCK_BYTES:
         return checksum(content) or 1

@@ -1,6 +1,6 @@
 """Encoding of values: msgpack with fixed options, and the checksum.
 
-Both are decided here, so that one tool can read the log, the wire and the disk. msgspec checks only
+Both are defined here, so that one tool can read the log, the wire and the disk. msgspec checks only
 shapes and types; msgpack reads and writes the bytes.
 """
 
@@ -37,7 +37,7 @@ never use the same one."""
 
 
 def unpack(data: Buffer) -> Any:
-    """Decode plain values; MALFORMED when ``data`` is not exactly one msgpack value."""
+    """Decode plain values. Raises MALFORMED unless ``data`` is exactly one msgpack value."""
     try:
         return msgpack.unpackb(data, raw=False, strict_map_key=True, use_list=True)
     except Exception as error:
@@ -54,12 +54,12 @@ def convert(kind: type[M], value: object) -> M:
 
 
 def decode(kind: type[M], data: Buffer) -> M:
-    """Decode a message of type ``kind``; MALFORMED names the field that is wrong."""
+    """Decode a message of type ``kind``. Raises MALFORMED, which names the invalid field."""
     return convert(kind, unpack(data))
 
 
 checksum: Callable[..., int] = xxhash.xxh3_64_intdigest
-"""(buffer, seed=0) to the xxh3-64 of the buffer, as an unsigned integer."""
+"""``checksum(buffer, seed=0)`` returns the xxh3-64 of the buffer as an unsigned integer."""
 
 
 def checksum_of(buffers: Iterable[Buffer], seed: int = 0) -> int:

@@ -1,9 +1,8 @@
-"""All errors that cross a module boundary or the wire: one table with code, errno and whether to
-retry.
+"""The errors that cross a module boundary or the wire, with their errno and retry policy.
 
-There is a separate code only where a caller can react differently. ``TideError`` stands for a
-condition outside of the program (a full disk, an existing name). A broken invariant is a bug, and
-an assertion.
+A separate code exists only where a caller can react differently. ``TideError`` reports a condition
+outside the program (a full disk, an existing name). A broken invariant is a bug, and fails an
+assertion.
 """
 
 import errno
@@ -69,7 +68,7 @@ class Code(IntEnum):
     LAYOUT_CHANGED = 65
     NO_CAPABILITY = 66
 
-    # This machine.
+    # Local errors.
     CORRUPT = 80
     BAD_CONFIG = 81
     FOREIGN_FOLDER = 82
@@ -78,7 +77,7 @@ class Code(IntEnum):
 
 
 class Row(NamedTuple):
-    """The errno for the application, whether the request may be sent again, the meaning."""
+    """The properties of an error code: its errno, whether a retry may succeed, and its message."""
 
     errno: int
     retryable: bool
@@ -100,7 +99,7 @@ TABLE: dict[Code, Row] = {
     Code.ATTRIBUTE_TOO_LARGE: Row(errno.E2BIG, False, "the extended attribute is too large"),
     Code.NO_SPACE: Row(errno.ENOSPC, False, "no space left"),
     Code.FILE_TOO_LARGE: Row(errno.EFBIG, False, "the file is too large"),
-    Code.STALE_HANDLE: Row(errno.ESTALE, False, "the file is gone"),
+    Code.STALE_HANDLE: Row(errno.ESTALE, False, "the file no longer exists"),
     Code.NOT_SUPPORTED: Row(errno.EOPNOTSUPP, False, "not supported"),
     Code.READ_ONLY: Row(errno.EROFS, False, "the file system is read-only"),
     Code.CROSS_DEVICE: Row(errno.EXDEV, False, "not on the same volume"),
@@ -111,10 +110,10 @@ TABLE: dict[Code, Row] = {
     Code.WOULD_BLOCK: Row(errno.EAGAIN, False, "another process holds a conflicting lock"),
     Code.DEADLOCK: Row(errno.EDEADLK, False, "waiting would be a deadlock"),
     Code.INTERRUPTED: Row(errno.EINTR, False, "interrupted by a signal"),
-    Code.NO_SUCH_POSITION: Row(errno.ENXIO, False, "there is no data behind that offset"),
+    Code.NO_SUCH_POSITION: Row(errno.ENXIO, False, "there is no data after that offset"),
     Code.FENCED: Row(errno.EIO, False, "another session has acquired the lock"),
     Code.NO_LOCKS: Row(errno.ENOLCK, False, "there are too many locks"),
-    Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota is used up"),
+    Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota is exceeded"),
     Code.IN_USE: Row(errno.EBUSY, False, "a volume is mounted there"),
     Code.BUSY: Row(errno.EBUSY, True, "busy"),
     Code.TIMED_OUT: Row(errno.ETIMEDOUT, True, "no answer in time"),
@@ -136,13 +135,11 @@ TABLE: dict[Code, Row] = {
     Code.OUT_OF_ORDER: Row(errno.EIO, True, "the replica missed an earlier write"),
     Code.REPLICA_FAILED: Row(errno.EIO, True, "a replica failed"),
     Code.LAYOUT_CHANGED: Row(errno.EIO, True, "the layout of the file has changed"),
-    Code.NO_CAPABILITY: Row(errno.EIO, True, "the client may not use the chunk, or no more"),
+    Code.NO_CAPABILITY: Row(errno.EIO, True, "the client has no valid capability for the chunk"),
     Code.CORRUPT: Row(errno.EIO, False, "stored data is damaged"),
     Code.BAD_CONFIG: Row(errno.EINVAL, False, "the configuration is not valid"),
-    Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the folder does not belong to this server"),
-    Code.NOT_CACHED: Row(
-        errno.ENONET, False, "this machine has no copy of it, and reaches no server"
-    ),
+    Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the directory does not belong to this server"),
+    Code.NOT_CACHED: Row(errno.ENONET, False, "not cached, and no server is reachable"),
     Code.INTERNAL: Row(errno.EIO, False, "an internal error; this is a bug in TideFS"),
 }
 assert set(TABLE) == set(Code), "every code has a row"
@@ -151,8 +148,8 @@ assert set(TABLE) == set(Code), "every code has a row"
 class TideError(Exception):
     """A failed operation.
 
-    ``code`` tells the caller how to react. ``detail`` names the thing, the reason and, if there is
-    one, the remedy. ``delay_ms`` (with BUSY) asks the caller to wait that long.
+    ``code`` determines how the caller reacts. ``detail`` names the object, the cause and any
+    remedy. With BUSY, ``delay_ms`` is the time that the caller should wait before a retry.
     """
 
     def __init__(self, code: Code, detail: str = "", *, delay_ms: int = 0) -> None:

@@ -1,8 +1,8 @@
 """Content-defined segments of a byte stream, and their fingerprints.
 
-FastCDC cuts where the bytes say so, not at fixed offsets. After an insertion only the segments
-around it differ. Clients and chunkservers must cut alike, so the sizes below are part of the
-protocol; a disagreement costs matches, never correctness.
+FastCDC derives boundaries from the content, not from offsets. After an insertion only the segments
+around it differ. Clients and chunkservers must find the same boundaries, so the sizes below are
+part of the protocol; a disagreement costs matches, never correctness.
 
 A fingerprint is XXH3-128 with a seed that the client chooses for each transfer. Segments with equal
 fingerprints are taken to be equal. XXH3 is not a cryptographic hash: see docs/security.md.
@@ -37,7 +37,7 @@ _PACKED = struct.Struct("<I16s")
 _ZERO_SEGMENT = bytes(SEGMENT_MAX_BYTES)
 
 Read = Callable[[int, int], Awaitable[Buffer]]
-"""Reads bytes: offset, length. Fewer bytes: the stream ends there."""
+"""Reads (offset, length). A short result marks the end of the stream."""
 
 
 class Segment(NamedTuple):
@@ -54,13 +54,13 @@ def fingerprint(data: Buffer, seed: int) -> bytes:
 
 
 def new_digest(seed: int) -> xxhash.xxh3_128:
-    """A hash for bytes that come in pieces."""
+    """Return an incremental hash."""
     return xxhash.xxh3_128(seed=seed)
 
 
 async def cut(read: Read, start: int, end: int, seed: int) -> list[Segment]:
-    """All segments of a range. The last one ends with the range or the stream. NOT_SUPPORTED
-    without the library."""
+    """Split a range into segments. The last segment ends with the range or the stream. Raises
+    NOT_SUPPORTED if pyfastcdc is missing."""
     if not IS_AVAILABLE:
         raise TideError(Code.NOT_SUPPORTED, "pyfastcdc is not installed")
     cutter = FastCDC(SEGMENT_AVERAGE_BYTES, min_size=SEGMENT_MIN_BYTES, max_size=SEGMENT_MAX_BYTES)
@@ -75,17 +75,17 @@ async def cut(read: Read, start: int, end: int, seed: int) -> list[Segment]:
         ]
         if len(data) < wanted or start + wanted == end:
             break
-        start = found.pop().start  # the end of the buffer has cut it, not its content
+        start = found.pop().start  # the end of the buffer, not the content, ended this segment
     return found
 
 
 def pack_segments(segments: Iterable[Segment]) -> bytes:
-    """The length (32 bits, little-endian) and the fingerprint of each of adjacent segments."""
+    """Encode adjacent segments, each as its length (32 bits, little-endian) and fingerprint."""
     return b"".join(_PACKED.pack(one.end - one.start, one.fingerprint) for one in segments)
 
 
 def unpack_segments(packed: Buffer, start: int) -> list[Segment]:
-    """The reverse, for segments from ``start`` on; MALFORMED."""
+    """Decode adjacent segments, the first of which begins at ``start``. Raises MALFORMED."""
     if len(packed) % _PACKED.size:
         raise TideError(Code.MALFORMED, f"fingerprints of {len(packed)} bytes")
     found = []

@@ -1,4 +1,4 @@
-"""Identifiers: numbers that are never reused, each with a type of its own."""
+"""Identifiers: numbers that are never reused, each with a distinct type."""
 
 from typing import NewType
 

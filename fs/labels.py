@@ -1,4 +1,4 @@
-"""Labels of chunkservers, such as ``rack=a``: what each of them says about its place. Pure."""
+"""Labels of chunkservers, such as ``rack=a``, which define failure domains. Pure."""
 
 import re
 from collections.abc import Collection, Iterable
@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterable
 from .errors import Code, TideError
 
 LABELS_MAX = 16
-"""Of one server."""
+"""The maximum number of labels of one server."""
 _LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}=[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def check_labels(labels: Collection[str]) -> None:
-    """INVALID says what is wrong with them."""
+    """Raise INVALID for a malformed label, a duplicate key, or too many labels."""
     for label in labels:
         if _LABEL.fullmatch(label) is None:
             raise TideError(
@@ -27,5 +27,5 @@ def check_labels(labels: Collection[str]) -> None:
 
 
 def value_of(labels: Iterable[str], key: str) -> str:
-    """The value of a label; empty: there is none."""
+    """Return the value of the label ``key``, or an empty string if there is none."""
     return next((label[len(key) + 1 :] for label in labels if label.startswith(f"{key}=")), "")

@@ -1,5 +1,6 @@
-"""All limits and defaults; the unit is the end of each name. Asserts at the end relate them."""
-# ruff: noqa: PLC0414 - what is imported "as" itself is part of this module, too
+"""All limits and defaults. A name ends in its unit, and the assertions at the end relate the
+values."""
+# ruff: noqa: PLC0414 - "import X as X" re-exports the name
 
 from .replicated_limits import CHUNK_BYTES as CHUNK_BYTES
 from .replicated_limits import FILE_MAX_BYTES as FILE_MAX_BYTES
@@ -24,204 +25,432 @@ from .replicated_limits import XATTR_NAME_MAX_BYTES as XATTR_NAME_MAX_BYTES
 from .replicated_limits import XATTR_VALUE_MAX_BYTES as XATTR_VALUE_MAX_BYTES
 from .replicated_limits import XATTRS_PER_INODE_MAX_BYTES as XATTRS_PER_INODE_MAX_BYTES
 
+# --- Units ---
+
 KIB = 1024
+"""One kibibyte."""
 MIB = 1024 * KIB
+"""One mebibyte."""
 GIB = 1024 * MIB
+"""One gibibyte."""
 TIB = 1024 * GIB
+"""One tebibyte."""
 
-# The wire.
+# --- Network protocol ---
+
 PROTOCOL_VERSION_MIN = 1
+"""The oldest version of the RPC protocol that this release supports."""
 PROTOCOL_VERSION_MAX = 1
+"""The newest version of the RPC protocol that this release supports."""
 FRAME_HEADER_MAX_BYTES = 1 * MIB
+"""The maximum size of the header of an RPC frame, which holds the fields of one message."""
 FRAME_PAYLOAD_MAX_BYTES = 4 * MIB
+"""The maximum size of the raw payload of an RPC frame, and thus of one chunk read or write."""
 RECEIVE_BUFFER_BYTES = 256 * KIB
-LARGE_FRAME_BYTES = 32 * KIB  # larger frames are received into a buffer of their own
-NOTICE_BACKLOG_MAX_BYTES = 32 * MIB  # with more unsent bytes, notices are dropped
-# with more unsent bytes, calls wait, and requests are answered with BUSY
+"""The size of the receive buffer that the connections of a process share for small frames."""
+LARGE_FRAME_BYTES = 32 * KIB
+"""A frame above this size is received into a dedicated buffer."""
+NOTICE_BACKLOG_MAX_BYTES = 32 * MIB
+"""A connection with more unsent data than this drops notices (one-way messages)."""
 SEND_BACKLOG_BUSY_BYTES = 64 * MIB
-# with more unsent bytes, the connection is closed: the other side does not read
+"""A connection with more unsent data than this queues its outgoing requests, and answers incoming
+requests with BUSY."""
 SEND_BACKLOG_MAX_BYTES = 256 * MIB
+"""A connection with more unsent data than this is closed, because the peer is not reading."""
 CREDITS_PER_CONNECTION = 256
-WAITING_CALLS_MAX = 4_096  # calls that wait for a credit on one connection
+"""The maximum number of requests in flight in each direction of a connection."""
+WAITING_CALLS_MAX = 4_096
+"""The maximum number of requests that are queued on a connection until they can be sent. Further
+requests fail with BUSY."""
 BUSY_DELAY_MS = 20
+"""The retry delay that an overloaded connection specifies in a BUSY error."""
 HELLO_TIMEOUT_MS = 5_000
+"""The timeout of the TLS handshake, and of the RPC handshake, on a new connection."""
 CALL_TIMEOUT_MS = 10_000
+"""The default timeout of a request."""
 CONNECT_TIMEOUT_MS = 3_000
-RENEW_WAIT_MS = 60_000  # a metaserver delays its reply to Renew for at most this long
+"""The timeout for establishing a connection."""
+RENEW_WAIT_MS = 60_000
+"""The longest time for which a metaserver delays its reply to a certificate renewal request (a long
+poll) while there is nothing to renew."""
 BACKOFF_FIRST_MS = 10
+"""The initial delay between retries of a failed request. The delay doubles with each retry."""
 BACKOFF_MAX_MS = 1_000
+"""The maximum delay between retries of a failed request."""
 
-# Sessions (with the slots of NFSv4.1, RFC 8881, section 2.10.6).
+# --- Sessions ---
+
 SESSION_LEASE_MS = 12_000
+"""The default session lease: how long a session stays valid without renewal."""
 SESSION_KEEPALIVE_MS = 4_000
-CLOCK_DRIFT_PARTS = 100  # clocks may differ by one part in this number
+"""The interval at which a client renews its session lease. A third of the session lease is used if
+that is shorter."""
+CLOCK_DRIFT_PARTS = 100
+"""The tolerated clock drift: the clock rates of two machines may differ by one part in this
+number."""
 CLOCK_DRIFT_MS = 50
+"""The fixed margin that is added to the proportional clock drift when the expiry of a lease is
+computed."""
 
-# Files and directories.
+# --- Files and directories ---
+
 READDIR_ENTRIES_MAX = 1_024
-CONFIRMED_MAX = 1_024  # inodes in one Confirm
-CONTENTS_MAX = 128  # small files in one GetContents
-STEPS_MAX = 32  # of one Compound
-NAMES_LOOKED_AT_MAX = 1_024  # by one FindNames: some milliseconds of CPU on the leader
+"""The maximum number of directory entries in one reply of a metaserver."""
+CONFIRMED_MAX = 1_024
+"""The maximum number of inodes in one request that renews leases (Confirm) or acquires uncontended
+write leases (ClaimFree)."""
+CONTENTS_MAX = 128
+"""The maximum number of small files that one GetContents request reads."""
+STEPS_MAX = 32
+"""The maximum number of steps in one Compound request."""
+NAMES_LOOKED_AT_MAX = 1_024
+"""The maximum number of directory entries that one FindNames request scans. A scan takes a few
+milliseconds of CPU on the leader."""
 
-# Locks.
-LOCKS_LISTED_MAX = 2_048  # in one answer
-LOCK_ASK_AGAIN_MS = 3_000  # a client that waits for a lock asks for its state: a notice may be lost
-APPEND_TURN_MS = 50  # how long a mount keeps its turn to append to a file if nobody else waits
+# --- Locks ---
 
-# Promises.
-LEASES_MAX = 1 << 19  # of all sessions together; the oldest are recalled to make room
-DOWNGRADED_MIN = 256  # with fewer exclusive promises a snapshot just recalls them
-LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64  # to make room
-# how long a reply may take to reach the kernel, which counts a lease from then
+LOCKS_LISTED_MAX = 2_048
+"""The maximum number of locks in one reply to a ListLocks request."""
+LOCK_ASK_AGAIN_MS = 3_000
+"""The interval at which a client that waits for a lock polls the lock's state, because the
+notification of the grant can be lost."""
+APPEND_TURN_MS = 50
+"""How long a mount retains the append lock of a file if no other mount is waiting for it."""
+
+# --- Leases ---
+
+LEASES_MAX = 1 << 19
+"""The maximum number of leases of all sessions together. At the limit, the leader recalls the
+oldest leases."""
+DOWNGRADED_MIN = 256
+"""Before a snapshot, a session with at least this many write leases is asked to downgrade them to
+read leases. A smaller number of write leases is recalled."""
+LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64
+"""The number of leases that the leader recalls in one batch when the limit on leases is reached."""
 KERNEL_LEASE_MARGIN_MS = 1_000
-KERNEL_NAMES_MS = 10 * 365 * 24 * 3_600_000  # the kernel keeps names until it is told to drop them
-# lookups of names that were invalidated, before the kernel may keep them again
+"""The time allowed for a reply to reach the kernel. The kernel starts a cache timeout on receipt,
+so the client shortens the timeout by this margin."""
+KERNEL_NAMES_MS = 10 * 365 * 24 * 3_600_000
+"""The kernel's cache timeout for entries of a leased directory. It is effectively infinite: the
+client invalidates the entries explicitly."""
 KERNEL_NAMES_ASKED_MIN = 32
+"""The number of lookups in a directory, after its entries were invalidated, before the kernel may
+cache them again."""
 KERNEL_BYTES_TIMEOUT_MS = 10
+"""The longest time for which a client waits for the kernel to invalidate the cached pages of a
+file, for example during a recall."""
 KERNEL_HEARD_CHECK_US = 500
-KERNEL_DOOR_TIMEOUT_MS = 20  # after that, check whether the caller itself holds what is waited for
-KERNEL_DOOR_TIMEOUTS_MAX = 25  # after that it is certain, whatever the caller does
-KERNEL_SENT_BACK_MS = 60_000  # how long the client remembers that a system call was restarted
-KERNEL_LATE_REPLY_MS = 1  # how soon the kernel is asked again whether it has processed a reply
-RECALL_TIMEOUT_MS = SESSION_LEASE_MS // 3  # a client that needs longer for a recall answers BUSY
-# a client that did not get an inode exclusively by then asks again
+"""The interval at which a client checks whether a calling thread has processed its FUSE reply."""
+KERNEL_DOOR_TIMEOUT_MS = 20
+"""How long a request waits at a directory barrier without progress before the client checks whether
+the calling thread itself holds the directory's kernel lock."""
+KERNEL_DOOR_TIMEOUTS_MAX = 25
+"""The number of timeouts at a directory barrier after which the client assumes that the calling
+thread holds the directory's kernel lock."""
+KERNEL_SENT_BACK_MS = 60_000
+"""How long a client remembers that it made the kernel restart a thread's system call."""
+KERNEL_LATE_REPLY_MS = 1
+"""The delay before a client repeats an invalidation that reached the kernel before the kernel had
+processed a reply about that inode."""
+RECALL_TIMEOUT_MS = SESSION_LEASE_MS // 3
+"""The time that a client has to complete a recall. A client that needs longer answers BUSY, and the
+leader repeats the recall."""
 CLAIM_TIMEOUT_MS = CALL_TIMEOUT_MS // 2
+"""How long the leader tries to grant a write lease before it replies without one. The client then
+repeats its request."""
 
-# Modification logs of clients.
-REINTEGRATED_BYTES_MAX = 512 * KIB  # of small files in one entry
-LOG_MAX_CHANGES = 4_096  # with a longer log, changes wait for the servers
+# --- Write-back log ---
+
+REINTEGRATED_BYTES_MAX = 512 * KIB
+"""The maximum amount of small-file data in one batch of a client's changes. A batch is one entry of
+the operation log."""
+LOG_MAX_CHANGES = 4_096
+"""The maximum number of changes in the write-back log of a client. Further changes wait for the
+servers."""
 LOG_MAX_BYTES = 8 * MIB
-KEPT_FILE_MAX_BYTES = 8 * MIB  # bytes of a new file that no server knows yet
-# free space on the chunkservers; with less, writers wait for the servers
+"""The maximum size of the write-back log of a client. Further changes wait for the servers."""
+KEPT_FILE_MAX_BYTES = 8 * MIB
+"""The maximum size up to which a client buffers a new file that it has not reported to the
+servers."""
 SPACE_TO_KEEP_BYTES = 1 * GIB
-SPACE_KNOWN_MS = 1_000  # how long the client relies on that free space
-WRITE_BACK_MS = 1_000  # how long a change may exist on this client only
-CLAIM_AGAIN_MS = 5_000  # how long an inode that another client wanted to see is not claimed again
+"""The free space that the chunkservers must have for a client to buffer writes under a write lease.
+With less, writers wait for the servers."""
+SPACE_KNOWN_MS = 1_000
+"""How long a client relies on the reported free space when it decides whether to buffer writes."""
+WRITE_BACK_MS = 1_000
+"""The longest time for which a change stays in the write-back log before the client sends it."""
+CLAIM_AGAIN_MS = 5_000
+"""How long a client refrains from acquiring a write lease on an inode after another client's access
+has recalled the previous one."""
 
-# Changes that are made without servers. The source of Linux takes some 250,000 to unpack.
+# --- Offline log ---
+
 OFFLINE_CHANGES_MAX = 1_000_000
-OFFLINE_CHANGES_MAX_BYTES = 256 * MIB  # in memory, without the bytes of files
-# beyond that, changes that remove something are still accepted: they make room
-OFFLINE_REMOVALS_PARTS = 16  # one part in this number more
+"""The maximum number of changes in the offline log. Unpacking the Linux source takes about
+250,000."""
+OFFLINE_CHANGES_MAX_BYTES = 256 * MIB
+"""The maximum size of the offline log in memory, excluding file data."""
+OFFLINE_REMOVALS_PARTS = 16
+"""Deletions free space, so they may exceed the limits of the offline log by one part in this
+number."""
 OFFLINE_WARNING_PERCENT = 80
+"""The fill level of the offline log at which the mount reports a warning."""
 
-# Chunks.
+# --- Chunks ---
+
 CHECKSUM_BLOCK_BYTES = 64 * KIB
+"""The size of a block of a chunk. Each block has its own checksum."""
 BLOCKS_PER_CHUNK = CHUNK_BYTES // CHECKSUM_BLOCK_BYTES
+"""The number of checksum blocks in a full chunk."""
 LAYOUT_CHUNKS_MAX = 64
-EXTENT_CHUNKS_MAX = 4_096  # examined by one GetExtents
-# of a shorter chunk that is moved nobody notices how long it cannot be written
+"""The maximum number of chunks in one layout."""
+EXTENT_CHUNKS_MAX = 4_096
+"""The maximum number of chunks that one GetExtents request scans for holes."""
 FETCHED_AHEAD_MIN_BYTES = 1 * MIB
-MOVE_BYTES_PER_S = 32 * MIB  # to empty or to level chunkservers, all moves together
+"""A moving chunk of at least this size is copied while it stays writable. A smaller chunk blocks
+writes during the whole copy, which is too brief to notice."""
+MOVE_BYTES_PER_S = 32 * MIB
+"""The default total rate at which replicas are moved to drain or rebalance chunkservers."""
 REPLICAS_DEFAULT = 3
+"""The default replica count."""
 REPLICAS_MIN_DURING_REPAIR = 2
+"""The default number of reachable replicas that a write requires. A lower replica count takes
+precedence."""
 HANDLES_PER_RESERVATION = 1 << 20
-REPORT_CHUNKS_PER_MESSAGE = 2_000  # some 10 ms of the leader
+"""The number of chunk handles that the leader reserves with one entry of the operation log."""
+REPORT_CHUNKS_PER_MESSAGE = 2_000
+"""The maximum number of replicas in one report of a chunkserver. The leader needs about 10 ms to
+process a full report."""
 HEARTBEAT_MS = 1_000
+"""The default interval of the heartbeats that a chunkserver sends to the leader."""
 CHUNKSERVER_DEAD_MS = 5_000
-TRASH_MS = 24 * 3_600_000  # what was deleted is kept
-UPLOAD_KEPT_MS = 24 * 3_600_000  # an interrupted upload can be resumed for so long
-UPLOADS_KEPT_MAX = 1_024  # for one machine
+"""The default time without a heartbeat after which a chunkserver counts as down."""
+TRASH_MS = 24 * 3_600_000
+"""The default time for which deleted files are retained in the trash."""
+UPLOAD_KEPT_MS = 24 * 3_600_000
+"""How long an interrupted upload of a file can be resumed."""
+UPLOADS_KEPT_MAX = 1_024
+"""The maximum number of resumable uploads of one machine. The oldest upload is discarded first."""
 GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
+"""The default time for which a replica that belongs to no known chunk is retained before it is
+deleted."""
 
-# The operation log.
+# --- Operation log ---
+
 LOG_SEGMENT_BYTES = 16 * MIB
+"""The default size of a segment file of the operation log."""
 LOG_RECORD_MAX_BYTES = 8 * MIB
-ENTRY_PAYLOAD_MAX_BYTES = 1 * MIB  # in addition to the fields of the request
+"""The maximum size of one record in the operation log."""
+ENTRY_PAYLOAD_MAX_BYTES = 1 * MIB
+"""The maximum payload of one entry of the operation log, in addition to the fields of its
+request."""
 LOG_BATCH_MAX_ENTRIES = 1_024
+"""The maximum number of entries that the leader appends to the operation log, or sends to a member,
+in one batch."""
 CHECKPOINT_ENTRIES = 100_000
+"""The default number of entries of the operation log between two checkpoints."""
 FREE_SPACE_RESERVE_BYTES = 32 * MIB
-FREE_SPACE_RESERVE_PARTS = 20  # or one part in this number of the disk, whichever is less
+"""The space that a server leaves free on each disk, so that files can still be deleted. A small
+disk has a smaller reserve: see ``FREE_SPACE_RESERVE_PARTS``."""
+FREE_SPACE_RESERVE_PARTS = 20
+"""The space that a server leaves free on a disk is at most one part in this number of the disk's
+size."""
 
-# The group of metaservers (Raft). The ratios follow section 9.3 of the paper: an election time-out
-# is several heartbeats, and a heartbeat interval is many times the time for a message and a sync.
+# --- Raft ---
+
 RAFT_HEARTBEAT_MS = 50
-RAFT_ELECTION_MIN_MS = 250  # chosen at random, up to twice as long
+"""The default interval of the leader's Raft heartbeats. It is many times the duration of a message
+and a sync (Raft paper, section 9.3)."""
+RAFT_ELECTION_MIN_MS = 250
+"""The default minimum election timeout, which spans several heartbeats (Raft paper, section 9.3).
+Each timeout is chosen at random, up to twice this value."""
 MEMBERS_MAX = 9
-APPEND_MAX_BYTES = 1 * MIB  # record bodies in one Append, except a single larger record
-APPENDS_IN_FLIGHT_MAX = 64  # unanswered messages to one member
+"""The maximum number of metaservers in a cluster."""
+APPEND_MAX_BYTES = 1 * MIB
+"""The maximum size of the log records in one Raft Append message. A larger record is sent alone."""
+APPENDS_IN_FLIGHT_MAX = 64
+"""The maximum number of unacknowledged Raft Append messages to one member."""
 SNAPSHOT_PIECE_BYTES = 1 * MIB
+"""The size of the pieces in which the leader sends a checkpoint to a member."""
 SNAPSHOT_PIECES_IN_FLIGHT = 4
-# without a reply to a piece by then, the connection is closed and opened again
+"""The maximum number of unacknowledged pieces in a checkpoint transfer."""
 SNAPSHOT_PIECE_MS = 3_000
-SNAPSHOT_SYNC_BYTES = 32 * MIB  # unsynced bytes of an incoming snapshot
-SPACE_LOOK_MS = 500  # how often a leader checks whether its disk is nearly full
-SNAPSHOT_LOOK_MS = 100  # how often a leader looks for members that need a snapshot
+"""The timeout for one piece of a checkpoint transfer. After a timeout, the leader reconnects to the
+member."""
+SNAPSHOT_SYNC_BYTES = 32 * MIB
+"""A member that receives a checkpoint syncs it to disk after this amount of data."""
+SPACE_LOOK_MS = 500
+"""The interval at which a metaserver checks whether its disk is nearly full."""
+SNAPSHOT_LOOK_MS = 100
+"""The interval at which the leader checks for members that need a checkpoint."""
 SNAPSHOT_RETRY_MAX_MS = 2_000
-SNAPSHOT_BUSY_MS = 200  # how soon to ask again while a snapshot is verified and installed
-LINK_BACKOFF_FIRST_MS = 10  # from one member to another
+"""The maximum delay before the leader retries a failed checkpoint transfer."""
+SNAPSHOT_BUSY_MS = 200
+"""The interval at which the leader polls a member that is verifying and installing a checkpoint."""
+LINK_BACKOFF_FIRST_MS = 10
+"""The initial delay between attempts of one metaserver to connect to another."""
 LINK_BACKOFF_MAX_MS = 200
-LINK_CHECK_MS = 300  # how often a member greets the others
-LINK_SILENT_MAX_MS = 2_000  # without a reply by then, the connection is closed and opened again
-MEMBER_ALIVE_MS = 1_000  # a member that was heard of within this time is alive
+"""The maximum delay between attempts of one metaserver to connect to another."""
+LINK_CHECK_MS = 300
+"""The interval at which a metaserver sends a liveness probe to each other member."""
+LINK_SILENT_MAX_MS = 2_000
+"""The timeout of a liveness probe between metaservers. After a timeout, the sender reconnects."""
+MEMBER_ALIVE_MS = 1_000
+"""A metaserver counts as alive for this long after its last message."""
 
-# Finding the leader, and noticing that it has failed.
-SEARCH_FIRST_MS = 50  # between two questions to one member, with jitter
-SEARCH_EAGER = 100  # after this many questions the pauses become longer
+# --- Leader discovery and failure detection ---
+
+SEARCH_FIRST_MS = 50
+"""The initial interval, with jitter, between queries to one metaserver during a search for the
+leader."""
+SEARCH_EAGER = 100
+"""The number of queries to one metaserver after which a search for the leader begins to back
+off."""
 SEARCH_MAX_MS = 1_000
-MEMBER_CONNECT_TIMEOUT_MS = 1_000  # for one address; all members are tried in parallel
+"""The maximum interval between queries to one metaserver during a search for the leader."""
+MEMBER_CONNECT_TIMEOUT_MS = 1_000
+"""The timeout for connecting to one address during a search for the leader. All metaservers are
+tried in parallel."""
 MEMBER_ANSWER_TIMEOUT_MS = 1_000
-LEADER_TICK_MS = 250  # a call without a reply from one tick to the next makes the leader suspect
+"""The timeout of a query that asks a metaserver for the current leader."""
+LEADER_TICK_MS = 250
+"""The interval at which clients and chunkservers check their connection to the leader. If a request
+stays unanswered between two checks, they query all metaservers."""
 LEADER_DOUBT_TIMEOUT_MS = 250
-LEADER_SILENT_MAX_MS = 1_500  # unless another member says that it still leads
-LEADER_REFRESH_MS = 4_000  # how often the leader is asked for the list of members
-RESUME_PIECES_MAX = 10_000  # inodes, and as many chunks, in one ResumeSession
+"""How long a process waits for the status of the metaservers when it verifies that its leader is
+still the leader."""
+LEADER_SILENT_MAX_MS = 1_500
+"""How long a process waits for an unresponsive leader before it searches for another, unless
+another metaserver confirms that leader."""
+LEADER_REFRESH_MS = 4_000
+"""The interval at which clients and chunkservers request the list of members from the leader."""
+RESUME_PIECES_MAX = 10_000
+"""The maximum number of inodes, and of chunks, in one ResumeSession request. A client with more
+sends several requests."""
 
-# The client.
+# --- Client ---
+
 CACHE_BLOCK_BYTES = 128 * KIB
+"""The size of a block in a client's memory cache of file data."""
 CACHE_BYTES = 256 * MIB
+"""The default capacity of a client's memory cache of file data."""
 DIRTY_MAX_BYTES = 64 * MIB
+"""The maximum amount of written data that a mount buffers in memory."""
 WRITE_BEHIND_BYTES = 1 * MIB
-CLONE_MIN_BYTES = 1 * MIB  # a smaller range is copied faster: a clone is synced at once
-CLONE_CHUNKS_MAX = 16  # in one copy_file_range, which then returns a short count
+"""The unit in which a client sends buffered writes to the chunkservers in the background."""
+CLONE_MIN_BYTES = 1 * MIB
+"""The smallest range that copy_file_range(2) clones on the chunkservers. A smaller range is faster
+to copy through the client, because a clone is synced immediately."""
+CLONE_CHUNKS_MAX = 16
+"""The maximum number of chunks that one copy_file_range(2) call clones. A larger call returns a
+short count."""
 CLONES_IN_FLIGHT_MAX = 4
+"""The maximum number of chunks that one copy_file_range(2) call clones concurrently."""
 READ_AHEAD_BYTES = 4 * MIB
+"""The maximum read-ahead window of a client for sequential reads."""
 PUSHES_IN_FLIGHT_MAX = 8
-DIRECT_MAX_BYTES = 64 * KIB  # a larger write takes the chain also when it is to be synced
+"""The maximum number of concurrent write-backs, and of concurrent syncs, from a client to the
+chunkservers."""
+DIRECT_MAX_BYTES = 64 * KIB
+"""The largest synchronous write that is sent to all replicas in parallel. A larger write passes
+along the replica chain."""
 WRITE_BEHIND_AGE_MS = 5_000
+"""The interval at which a client writes buffered file data back in the background."""
 ATTRIBUTES_CACHED_MAX = 65_536
+"""The maximum number of inodes whose attributes a client caches."""
 NAMES_CACHED_MAX = 131_072
-LISTED_ENTRIES_MAX = 65_536  # in cached pages of directories
-KERNEL_LISTINGS_MAX = 4_096  # directories whose listing the kernel may cache
-# entries in one reply to the kernel's readdir: 32 KiB, the buffer of getdents(2)
+"""The maximum number of name lookups whose results a client caches."""
+LISTED_ENTRIES_MAX = 65_536
+"""The maximum total number of entries in the directory listings that a client caches."""
+KERNEL_LISTINGS_MAX = 4_096
+"""The maximum number of directories whose listings the kernel may cache for a mount."""
 LISTED_AT_ONCE_MAX = 192
+"""The maximum number of entries in one readdir reply to the kernel. They fill about 32 KiB, the
+buffer of getdents(2)."""
 FILES_IDLE_MAX = 16_384
-SPACES_KNOWN_MAX = 1_024  # cached replies to statfs
-KNOWN_INODES_MAX = 1 << 18  # in the tree of a mount that works without servers: 1 KB each
+"""The maximum number of closed files whose state a client retains. The least recently used file is
+evicted first."""
+SPACES_KNOWN_MAX = 1_024
+"""The maximum number of statfs results that a client caches."""
+KNOWN_INODES_MAX = 1 << 18
+"""The maximum number of inodes that a ``coda`` mount caches for offline use. Each takes about 1
+KB."""
 HOARDED_INODES_MAX = KNOWN_INODES_MAX * 3 // 4
-LISTED_BY_ITSELF_MAX = 65_536  # entries of a directory that is listed though nobody has asked
-USED_SOON_MS = 1_000  # how soon what is used is completed for work without servers
-HOARD_PRIORITY_MAX = 1_000  # of a hoarded path; the lowest is 1
-HOARD_WALK_MS = 600_000  # Kistler and Satyanarayanan 1992, section 4.3.2
-HOARD_CHANGED_MS = 60_000  # how soon changes of others are fetched for the hoard
-CONTAINERS_BYTES = 8 * GIB  # on the local disk
-# backing files that stay registered with the kernel though nobody has them open
+"""The maximum number of inodes in the hoard of a ``coda`` mount."""
+LISTED_BY_ITSELF_MAX = 65_536
+"""The maximum number of entries in a directory that a ``coda`` mount lists in the background for
+offline use."""
+USED_SOON_MS = 1_000
+"""The delay after which a ``coda`` mount fetches the remaining metadata of recently used inodes for
+offline use."""
+HOARD_PRIORITY_MAX = 1_000
+"""The highest priority of a hoarded path. The lowest is 1."""
+HOARD_WALK_MS = 600_000
+"""The interval between periodic hoard walks (Kistler and Satyanarayanan 1992, section 4.3.2)."""
+HOARD_CHANGED_MS = 60_000
+"""The delay after which a ``coda`` mount fetches the changes that other clients made to hoarded
+files."""
+CONTAINERS_BYTES = 8 * GIB
+"""The default capacity of the file cache on the local disk, in modes ``afs`` and ``coda``."""
 FILES_LENT_MAX = 16_384
-CONTAINER_PIECE_BYTES = 1 * MIB  # bytes of a whole-file transfer in one request
+"""The maximum number of passthrough backing files that stay registered with the kernel while no
+process has them open."""
+CONTAINER_PIECE_BYTES = 1 * MIB
+"""The amount of data in one request of a whole-file transfer."""
 CONTAINER_PIECES_IN_FLIGHT = 4
-DELTA_MIN_BYTES = 1 * MIB  # a file with less data is transferred whole
-DELTA_MAX_BYTES = 16 * GIB  # and one with more: fingerprints take about 15 MB of memory per GiB
-SPARSE_MIN_BYTES = 8 * MIB  # the fetch of a smaller file does not ask for holes within chunks
-FINGERPRINTED_MAX_BYTES = 16 * MIB  # in one GetFingerprints
-ASSEMBLED_PARTS_MAX = 4_096  # in one AssembleChunk
+"""The maximum number of concurrent requests in one whole-file transfer."""
+DELTA_MIN_BYTES = 1 * MIB
+"""The minimum amount of file data for a delta transfer. A smaller file is transferred whole."""
+DELTA_MAX_BYTES = 16 * GIB
+"""The maximum amount of file data for a delta transfer, whose fingerprints take about 15 MB of
+memory per GiB. A larger file is transferred whole."""
+SPARSE_MIN_BYTES = 8 * MIB
+"""The minimum size of a file for which a whole-file fetch queries the holes within chunks, in order
+to skip them."""
+FINGERPRINTED_MAX_BYTES = 16 * MIB
+"""The maximum amount of data that one GetFingerprints request covers in a delta transfer."""
+ASSEMBLED_PARTS_MAX = 4_096
+"""The maximum number of ranges from which one AssembleChunk request builds a chunk."""
 ASSEMBLED_SOURCES_MAX = 16
+"""The maximum number of source chunks of one AssembleChunk request."""
 DATA_TIMEOUT_MS = 30_000
+"""How long a client retries when the replicas of a chunk are missing or damaged, before it returns
+EIO."""
 RELEASE_BATCH_MS = 200
-READINGS_BATCH_MS = 5_000  # how long an access time may exist on this client only
-READINGS_AT_END_MS = 1_000  # how long an unmount waits for them
-INTERRUPT_TIMEOUT_MS = 2_000  # how long a request continues when a signal ends its caller
-INTERRUPT_CHECK_MS = 250  # how often the client checks whether a signal will end the caller
-RELEASES_MAX = 1_024  # inodes in one Release
+"""How long a client collects closed files before it reports them to the leader in one batch."""
+READINGS_BATCH_MS = 5_000
+"""How long a client collects atime updates before it sends them to the leader."""
+READINGS_AT_END_MS = 1_000
+"""How long an unmount waits for pending atime updates to be sent."""
+INTERRUPT_TIMEOUT_MS = 2_000
+"""How long a file system request continues before a fatal signal to the calling process can cancel
+it."""
+INTERRUPT_CHECK_MS = 250
+"""The interval at which a client checks whether the caller of an interrupted request has a fatal
+signal pending."""
+RELEASES_MAX = 1_024
+"""The maximum number of closed files in one Release request."""
 SOFT_TIMEOUT_MS = 60_000
+"""The default time after which an operation on a ``soft`` mount fails with ETIMEDOUT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
-FIRST_LINK_TIMEOUT_MS = 20_000  # a mount fails when it has found no metaserver by then
-READ_HEDGE_MS = 500  # without a reply by then, another replica is asked as well
-WRITE_TIMEOUT_MS = 2 * CALL_TIMEOUT_MS  # longer than the time-outs in the chain behind the primary
+"""The default read-ahead of the kernel for a mount."""
+FIRST_LINK_TIMEOUT_MS = 20_000
+"""The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
+READ_HEDGE_MS = 500
+"""How long a client waits for a replica to answer a read before it also sends the read to another
+replica."""
+WRITE_TIMEOUT_MS = 2 * CALL_TIMEOUT_MS
+"""The timeout of a client's write to a chunk. It exceeds the timeouts between the replicas of the
+chain."""
 SYNC_TIMEOUT_MS = 3 * CALL_TIMEOUT_MS
-SPACE_TRUST_MS = 10_000  # as long as this client changes nothing
+"""The timeout of a client's request to sync a replica."""
+SPACE_TRUST_MS = 10_000
+"""The time to live of a cached statfs result. A change by the same client invalidates the result
+earlier."""
 NFS_TRUST_MIN_MS = 3_000
+"""The default minimum time to live of cached attributes in mode ``nfs``."""
 NFS_TRUST_MAX_MS = 60_000
+"""The default maximum time to live of cached attributes in mode ``nfs``."""
 
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
 assert LARGE_FRAME_BYTES * 2 <= RECEIVE_BUFFER_BYTES, "a small frame always fits"
@@ -244,15 +473,15 @@ assert LINK_CHECK_MS * 2 < MEMBER_ALIVE_MS < LINK_SILENT_MAX_MS
 assert APPEND_MAX_BYTES <= LOG_RECORD_MAX_BYTES
 assert SNAPSHOT_PIECE_BYTES <= FRAME_PAYLOAD_MAX_BYTES
 assert SEARCH_FIRST_MS < RAFT_ELECTION_MIN_MS, "the search adds little to the time of an election"
-assert RAFT_ELECTION_MIN_MS * 4 < LEADER_SILENT_MAX_MS, "a new leader is known before that"
+assert RAFT_ELECTION_MIN_MS * 4 < LEADER_SILENT_MAX_MS, "an election ends before this timeout"
 assert RESUME_PIECES_MAX * (9 + 29) < FRAME_HEADER_MAX_BYTES
 assert LOCKS_PER_SESSION_MAX * (9 + 19) < FRAME_HEADER_MAX_BYTES, "GetSessionLocks fits"
-assert LOCKS_LISTED_MAX * (NAME_MAX_BYTES + 90) < FRAME_HEADER_MAX_BYTES, "and so does ListLocks"
+assert LOCKS_LISTED_MAX * (NAME_MAX_BYTES + 90) < FRAME_HEADER_MAX_BYTES, "ListLocks fits"
 assert CONFIRMED_MAX <= READDIR_ENTRIES_MAX
 assert READDIR_ENTRIES_MAX < LEASES_RECALLED_AT_ONCE < LEASES_MAX, (
-    "there is room for the promises of one reply"
+    "one batch of recalls frees enough leases for one reply"
 )
-assert LEASES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "and they fit into one Recall"
+assert LEASES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "a batch fits into one Recall"
 assert REINTEGRATED_BYTES_MAX + INLINE_MAX_BYTES <= ENTRY_PAYLOAD_MAX_BYTES, "a batch fits"
 assert HEARTBEAT_MS * 3 < CHUNKSERVER_DEAD_MS
 assert NFS_TRUST_MIN_MS <= NFS_TRUST_MAX_MS

@@ -23,7 +23,7 @@ class OneLine(logging.Formatter):
 def set_up(level: str = "info", *, stream: TextIO | None = None, who: str = "") -> None:
     """Write records at or above ``level`` (one of LEVELS) to ``stream``, by default stderr.
 
-    ``who`` begins each line when several processes share a stream. BAD_CONFIG: there is no such
+    ``who`` prefixes each line, for processes that share a stream. Raises BAD_CONFIG for an unknown
     level.
     """
     if level not in LEVELS:
@@ -43,10 +43,9 @@ THINGS_MAX = 1_000
 
 
 class Once:
-    """Logs a warning once per thing until the thing works again: no flood while a server is down.
+    """Logs one warning per key until the key recovers, so that an outage does not flood the log.
 
-    With more than THINGS_MAX things the oldest is forgotten, so that nobody can fill the memory by
-    inventing new ones.
+    Beyond THINGS_MAX keys the oldest is evicted, so a peer that invents keys cannot exhaust memory.
     """
 
     def __init__(self, logger: logging.Logger) -> None:
@@ -54,7 +53,7 @@ class Once:
         self._said: dict[str, None] = {}
 
     def warn(self, thing: str, message: str, *arguments: object) -> None:
-        """Log a warning about ``thing``, unless there was one since it last worked."""
+        """Log a warning for the key ``thing``, unless one was logged since its last recovery."""
         if thing not in self._said:
             if len(self._said) >= THINGS_MAX:
                 del self._said[next(iter(self._said))]
@@ -62,7 +61,7 @@ class Once:
             self._logger.warning(message, *arguments)
 
     def well(self, thing: str, message: str, *arguments: object) -> None:
-        """``thing`` works: log that if there was a warning about it."""
+        """Log the recovery of the key ``thing``, if a warning was logged for it."""
         if thing in self._said:
             del self._said[thing]
             self._logger.info(message, *arguments)

@@ -9,12 +9,12 @@ from .attributes import Attributes
 READ, WRITE, SEARCH = 4, 2, 1
 SUPERUSER = 0
 GROUP_PERMISSIONS = 0o070
-"""These bits are the mask of a list. Without any of them Linux does not look into the list
-(acl_permission_check in fs/namei.c)."""
+"""These bits are the mask of an ACL. If none is set, Linux ignores the ACL (acl_permission_check in
+fs/namei.c)."""
 
 
 class User(NamedTuple):
-    """Who asks. ``groups``: all groups of the user, also the primary one."""
+    """The calling user. ``groups`` includes the primary group."""
 
     uid: int
     groups: Collection[int]
@@ -25,8 +25,8 @@ class User(NamedTuple):
 
 
 def permits(user: User, wanted: int, attributes: Attributes, acl: Acl | None) -> bool:
-    """Whether the user has all ``wanted`` permissions. ``acl``: the access control list; None: the
-    mode says all."""
+    """Whether the user has all ``wanted`` permissions. If ``acl`` is None, the mode alone
+    decides."""
     if user.uid == SUPERUSER:
         return True
     if user.uid == attributes.uid:

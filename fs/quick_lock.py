@@ -1,14 +1,14 @@
-"""A lock that costs next to nothing while it is free."""
+"""A lock that is nearly free when uncontended."""
 
 import trio
 
 
 class QuickLock:
-    """As ``trio.Lock``, or as ``trio.Semaphore`` with several ``places``: first come, first served.
+    """A first-come, first-served lock like ``trio.Lock``, or a semaphore with several ``places``.
 
-    But if there is a place, ``async with`` goes on at once. Those of trio let all other tasks run
-    before, and each such turn of the event loop costs some 60 us: a synced write took five. And it
-    belongs to no task, so a request can hold it until its reply is read.
+    If a permit is free, ``async with`` proceeds immediately. The locks of trio first let all other
+    tasks run, and each such pass of the event loop costs about 60 us; a synced write needed five.
+    The lock is not owned by a task, so a request can hold it until its reply is read.
     """
 
     __slots__ = ("_free", "_queue")
@@ -18,21 +18,21 @@ class QuickLock:
         self._queue: trio.lowlevel.ParkingLot | None = None
 
     def locked(self) -> bool:
-        """Whether all places are taken."""
+        """Whether all permits are taken."""
         return not self._free
 
     @property
     def waiting(self) -> int:
-        """How many tasks wait for a place."""
+        """The number of tasks that wait for a permit."""
         return 0 if self._queue is None else len(self._queue)
 
     def acquire_nowait(self) -> None:
-        """Take a place. The caller has checked that there is one."""
+        """Take a permit. The caller has checked that one is free."""
         assert self._free
         self._free -= 1
 
     def release(self) -> None:
-        """Give a place back, or to the task that has waited longest."""
+        """Release a permit, passing it to the longest-waiting task if there is one."""
         if self._queue:
             self._queue.unpark()
         else:

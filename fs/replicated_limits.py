@@ -1,71 +1,144 @@
-"""The limits that the replicated state machine uses: all members must have the same values.
+"""The limits of the replicated state machine, which must be equal on all members.
 
-Members of two releases apply the same log. If a limit differed, one member would refuse an entry
-that another one carries out. So these values are never changed. A new value gets a new name, and
-applies from a new cluster version on (``metaserver/state/versions.py``). ``limits.py`` exports
-these names for all other code.
+Members of two releases apply the same log. If a limit differed, one member would reject an entry
+that another applies. These values therefore never change. A new value gets a new name, and takes
+effect with a new cluster version (``metaserver/state/versions.py``). ``limits.py`` re-exports these
+names for all other code.
 """
 
 _KIB = 1024
 _MIB = 1024 * _KIB
 
-# Sessions.
+# --- Sessions ---
+
 SESSION_SLOTS = 64
-READINGS_MAX = 1_024  # inodes in one NoteReadings
+"""The maximum number of mutations that one session can have in flight."""
+READINGS_MAX = 1_024
+"""The maximum number of atime updates in one NoteReadings request."""
 
-# Files and directories.
+# --- Files and directories ---
+
 NAME_MAX_BYTES = 255
+"""The maximum length of a file name."""
 SYMLINK_MAX_BYTES = 4_095
+"""The maximum length of the target of a symbolic link."""
 XATTR_NAME_MAX_BYTES = 255
+"""The maximum length of the name of an extended attribute."""
 XATTR_VALUE_MAX_BYTES = 64 * _KIB
+"""The maximum size of the value of an extended attribute."""
 XATTRS_PER_INODE_MAX_BYTES = 64 * _KIB
+"""The maximum total size of the extended attribute values of one inode. The same limit applies to
+their names."""
 LINKS_MAX = 1_000_000
+"""The maximum link count of an inode. For a directory, it limits the number of subdirectories."""
 INLINE_MAX_BYTES = 16 * _KIB
+"""The largest file whose data is stored in its inode on the metaservers, not in chunks."""
 FILE_MAX_BYTES = 1 << 53
-VOLUME_NAME_MAX = 64  # characters
-VOLUMES_MAX = 1_000  # searched for a name, and listed in one reply
+"""The maximum size of a file."""
+VOLUME_NAME_MAX = 64
+"""The maximum number of characters in the name of a volume."""
+VOLUMES_MAX = 1_000
+"""The maximum number of volumes. A lookup by name scans all volumes, and one reply lists them
+all."""
 
-# Background work of cluster version 3: some milliseconds of CPU in each entry.
-MIGRATED_AT_ONCE = 400  # records
-PROPAGATED_AT_ONCE = 400  # directories
-RESTORED_AT_ONCE = 64  # names from the trash
+# --- Background work ---
 
-# Snapshots.
+MIGRATED_AT_ONCE = 400
+"""The number of metadata records that one log entry migrates to cluster version 3. An entry takes a
+few milliseconds of CPU."""
+PROPAGATED_AT_ONCE = 400
+"""The number of directories whose recursive sizes one log entry updates. An entry takes a few
+milliseconds of CPU."""
+RESTORED_AT_ONCE = 64
+"""The number of directory entries that one log entry restores from the trash. An entry takes a few
+milliseconds of CPU."""
+
+# --- Snapshots ---
+
 INDEXED_SNAPSHOTS_MAX = 16_000
-SNAPSHOTS_MAX = 1_000  # without the index, a read visits each later snapshot
-VERSIONS_AT_ONCE = 250  # preserved records that one entry indexes, passes on or deletes
-REACH_STEPS_MAX = 256  # present and preserved names of a file and of its ancestors
-SCHEDULED_MAX = 400  # of a kind, and of one directory
+"""The maximum number of snapshots once the migration to cluster version 3 has built the snapshot
+index."""
+SNAPSHOTS_MAX = 1_000
+"""The maximum number of snapshots before the migration to cluster version 3 has built the snapshot
+index. Without the index, a read from a snapshot visits each later snapshot."""
+VERSIONS_AT_ONCE = 250
+"""The number of preserved versions that one log entry indexes, reassigns to another snapshot, or
+deletes."""
+REACH_STEPS_MAX = 256
+"""The maximum number of current and preserved names, of a file and of its ancestors, that are
+examined to find the snapshots that contain the file. Beyond the limit, all snapshots of the volume
+are assumed to contain it."""
+SCHEDULED_MAX = 400
+"""The maximum number of hourly snapshots, and of daily snapshots, that the schedule of one
+directory retains."""
 
-# Machines with access. All of them are looked at to find one by its name.
-ACCESS_NAME_MAX = 64  # characters
+# --- Enrolled machines ---
+
+ACCESS_NAME_MAX = 64
+"""The maximum number of characters in the name of an enrolled machine."""
 ACCESSES_MAX = 4_096
+"""The maximum number of enrolled machines. A lookup by name scans all of them."""
 
-# Chunks.
+# --- Chunks ---
+
 CHUNK_BYTES = 64 * _MIB
+"""The maximum size of a chunk."""
 REPLICAS_MAX = 9
-CHUNKS_DROPPED_MAX = 1_000  # in one entry: about 10 ms of CPU on each member
+"""The maximum replica count."""
+CHUNKS_DROPPED_MAX = 1_000
+"""The maximum number of chunks that one log entry deletes. An entry takes about 10 ms of CPU on
+each member."""
 
-# Locks. A grant may split a lock that its owner held, so there may be slightly more than this.
-LOCK_END = 1 << 63  # the end of a lock that covers the file however it grows
-LOCKS_PER_INODE_MAX = 8_192  # of one kind
-LOCK_WAITS_PER_INODE_MAX = 1_024  # of one kind
-LOCKS_PER_SESSION_MAX = 32_768  # held and requested
+# --- Locks ---
 
-# Quotas, and the budgets of sessions.
-QUOTAS_MAX = 4_096  # of users and groups, in all volumes: a status reads the usage of each
-BUDGETS_MAX = 64  # of one session
-BUDGET_PARTS = 4  # a budget is one such part of what is free
+LOCK_END = 1 << 63
+"""The end offset of a lock that covers the file however far it grows."""
+LOCKS_PER_INODE_MAX = 8_192
+"""The maximum number of held locks of one kind (fcntl or flock) on an inode. A grant can split an
+existing lock, and so exceed the limit slightly."""
+LOCK_WAITS_PER_INODE_MAX = 1_024
+"""The maximum number of waiting lock requests of one kind (fcntl or flock) on an inode."""
+LOCKS_PER_SESSION_MAX = 32_768
+"""The maximum number of held and requested locks of one session. A grant can split an existing
+lock, and so exceed the limit slightly."""
+
+# --- Quotas and budgets ---
+
+QUOTAS_MAX = 4_096
+"""The maximum number of user and group quotas in all volumes together. A status query reads the
+usage of each."""
+BUDGETS_MAX = 64
+"""The maximum number of quota budgets of one session."""
+BUDGET_PARTS = 4
+"""A session's budget is one part in this number of the unused and unreserved quota."""
 BUDGET_MIN_BYTES = 64 * _KIB
+"""The smallest byte budget. If a quota has too little left for it, the session gets no byte
+budget."""
 BUDGET_MAX_BYTES = 256 * _MIB
+"""The largest byte budget that a session gets from one quota."""
 BUDGET_MIN_INODES = 8
+"""The smallest inode budget. If a quota has too little left for it, the session gets no inode
+budget."""
 BUDGET_MAX_INODES = 16_384
+"""The largest inode budget that a session gets from one quota."""
 
-# Modification logs of clients.
-LOG_INODES = 1 << 20  # inode numbers that are reserved with a log; from version 3 on, at most
+# --- Write-back log ---
+
+LOG_INODES = 1 << 20
+"""The number of inode numbers that are reserved for a write-back log. From cluster version 3 on,
+this is the maximum."""
 LOG_INODES_MIN = 1_024
-LOG_INODES_GROWTH = 8  # a log gets so many times the numbers that its predecessor has used
-REINTEGRATED_AT_ONCE_MAX = 256  # changes in one entry: some milliseconds of CPU on the leader
-# files that a client may overwrite and sync in place before it reports the change
+"""The minimum number of inode numbers that are reserved for a write-back log, from cluster version
+3 on."""
+LOG_INODES_GROWTH = 8
+"""From cluster version 3 on, a write-back log gets this many times the inode numbers that its
+predecessor used."""
+REINTEGRATED_AT_ONCE_MAX = 256
+"""The maximum number of changes in one batch from a write-back log or an offline log. A batch takes
+a few milliseconds of CPU on the leader."""
 OVERWRITTEN_MAX = 64
-MODLOG_KEPT_MS = 24 * 3_600_000  # after the end of its session, if the client does not return
+"""The maximum number of files that a client may overwrite and sync in place before it reports the
+changes to the leader."""
+MODLOG_KEPT_MS = 24 * 3_600_000
+"""How long the metaservers retain the record of a write-back log after its session has ended, if
+the client does not return."""

@@ -20,13 +20,13 @@ TRASH_ALIAS = b".tidefs-trash"
 """Leads to the trash also in a volume that has a real ``.trash``."""
 TRASH_NAMES = frozenset({TRASH_NAME, TRASH_ALIAS})
 HIDDEN = TRASH_NAMES | {NAME}
-"""These names can be looked up, and are in no listing."""
+"""These names can be looked up, but are not listed."""
 
 FIRST = 1 << 54
 """Twice this number is the first one that clients give to inodes that they create offline
 (`client/coda/disconnected/records.py`)."""
 INODE_END = 1 << 42
-"""Inodes with higher numbers would not fit."""
+"""The limit on inode numbers that can be encoded in a view."""
 DIRECTORY = 0
 NUMBER_END = FIRST // INODE_END
 TRASH = NUMBER_END // 2
@@ -35,12 +35,12 @@ TRASH_DIRECTORIES = NUMBER_END - 1
 
 EXTENDED_FIRST = FIRST // 2
 EXTENDED_INODE_END = 1 << 39
-"""The same limit in the extended range."""
+"""The limit on inode numbers that can be encoded in a view of the extended range."""
 EXTENDED_END = NUMBER_END + EXTENDED_FIRST // EXTENDED_INODE_END
 
 
 def is_in_snapshot(inode: int) -> bool:
-    """Whether this is the number of an inode in any view, which cannot be changed."""
+    """Whether the inode belongs to any view, and is therefore read-only."""
     return EXTENDED_FIRST <= inode < 2 * FIRST
 
 
@@ -52,7 +52,7 @@ def inode_in(view: int, inode: int) -> int:
 
 
 def split(inode: int) -> tuple[int, int]:
-    """The number of the view, and that of the inode outside of it."""
+    """Split the number of an inode in a view into the view and the original inode number."""
     if EXTENDED_FIRST <= inode < FIRST:
         view, inode = divmod(inode - EXTENDED_FIRST, EXTENDED_INODE_END)
         return NUMBER_END + view, inode

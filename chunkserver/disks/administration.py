@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class DiskAdministration:
-    """One change at a time."""
+    """Applies administrative changes to the disks, one at a time."""
 
     def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
@@ -38,14 +38,14 @@ class DiskAdministration:
         self._changing = trio.Lock()
 
     def listing(self) -> Disks:
-        """The answer to GetDisks."""
+        """Return the reply to GetDisks."""
         return Disks(self._disks.status())
 
     async def apply(self, request: ApplyToDisk) -> Disks:
-        """See the request."""
+        """Apply the action of an ApplyToDisk request, and return the new status of all disks."""
         actions = {ADD: self._add, DRAIN: self._drain, UNDO_DRAIN: self._undo, REMOVE: self._remove}
         if request.action not in actions:
-            raise TideError(Code.INVALID, f"{request.action[:20]!r} is no action on a disk")
+            raise TideError(Code.INVALID, f"{request.action[:20]!r} is not a disk action")
         check_path(request.path)
         async with self._changing:
             changed = await actions[request.action](posixpath.normpath(request.path))
@@ -54,14 +54,14 @@ class DiskAdministration:
         return Disks(self._disks.status(), changed)
 
     async def add_configured(self) -> None:
-        """At the start: add the disks of the configuration that the table does not have. One that
-        cannot be added is listed as failed."""
+        """At startup, add the configured disks that the table lacks. A disk that cannot be added is
+        listed as failed."""
         for path in map(posixpath.normpath, self._setup.configured):
             if self._find(path) is None and path not in self._disks.table.removed:
                 try:
                     await self._add(path)
                 except TideError as error:
-                    log.error("disk %s is not added: %s", path, error)
+                    log.error("cannot add disk %s: %s", path, error)
                     if self._find(path) is None:
                         self._disks.table.disks.append(DiskRecord(path, "", failure=error.detail))
                         await self._disks.save()
@@ -74,7 +74,7 @@ class DiskAdministration:
 
     def _find(self, path: str) -> DiskRecord | None:
         paths = {self._disks.path_of(record): record for record in self._disks.table.disks}
-        if path in paths:  # without touching a disk, which may hang
+        if path in paths:  # avoids I/O on a disk, which could hang
             return paths[path]
         resolve = self._directories.resolve
         return next((one for own, one in paths.items() if resolve(own) == resolve(path)), None)
@@ -83,7 +83,9 @@ class DiskAdministration:
         record = self._find(path)
         if record is None:
             known = ", ".join(map(self._disks.path_of, self._disks.table.disks))
-            raise TideError(Code.INVALID, f"{path} is no disk of this chunkserver; it has {known}")
+            raise TideError(
+                Code.INVALID, f"{path} is not a disk of this chunkserver; its disks are {known}"
+            )
         return record
 
     async def _save(self) -> None:
@@ -108,12 +110,12 @@ class DiskAdministration:
             except TideError as error:
                 if error.code is not Code.BUSY:
                     raise
-                raise TideError(Code.IN_USE, error.detail) from None  # BUSY would be retried
+                raise TideError(Code.IN_USE, error.detail) from None  # the caller would retry BUSY
         await disks.files.spread()
         return True
 
     async def _retry(self, record: DiskRecord) -> None:
-        """Put a failed disk into service again."""
+        """Return a failed disk to service."""
         disks, path = self._disks, self._disks.path_of(record)
         if not await disks.close(record, CLOSE_TIMEOUT_S):
             raise TideError(Code.IN_USE, f"{path} still hangs: repair it, or restart the machine")
@@ -144,7 +146,7 @@ class DiskAdministration:
             finally:
                 claim.release()
         disk = await disks.reopen(record)
-        # The table names the disk before it takes a replica, or a restart would not find that.
+        # Record the disk before it accepts a replica, or a restart would not find the replica.
         table.disks = [*others, record]
         table.removed = [one for one in table.removed if one != path]
         try:
@@ -156,7 +158,7 @@ class DiskAdministration:
         await self._save()
 
     async def _check_new(self, path: str, others: list[DiskRecord]) -> str | None:
-        """The id of the disk in the directory; None: it is empty."""
+        """Check that a directory can become a disk. Return its disk id, or None if it is empty."""
         disks, directories = self._disks, self._directories
         if len(others) >= DISKS_MAX:
             raise TideError(Code.IN_USE, f"a chunkserver can have at most {DISKS_MAX} disks")
@@ -263,7 +265,7 @@ class DiskAdministration:
         return True
 
     async def _clear(self, record: DiskRecord) -> None:
-        """Leave an empty directory. What an interruption leaves can be added again."""
+        """Empty the directory of a removed disk. After an interruption, it can be added again."""
         disk = self._disks.disk_at(record.path)
         try:
             for name in (TABLE, TERM, FLOOR, BOOT, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
@@ -271,4 +273,4 @@ class DiskAdministration:
                     await disk.remove_large(name)
                     await disk.sync_directory("")
         except TideError as error:
-            log.warning("a removed disk is not cleared: %s", error)
+            log.warning("cannot clear a removed disk: %s", error)

@@ -1,4 +1,4 @@
-"""Which directories may become a disk. These checks change nothing."""
+"""Read-only checks of whether a directory can become a disk."""
 
 from collections.abc import Iterable
 from pathlib import PurePosixPath
@@ -13,7 +13,7 @@ from .table import FIRST_ID
 
 
 def check_path(path: str) -> None:
-    """INVALID unless the path is absolute, printable and not too long."""
+    """Raise INVALID unless the path is absolute, printable and within the length limit."""
     if not (path.startswith("/") and path.isprintable() and len(path.encode()) <= PATH_MAX_BYTES):
         raise TideError(
             Code.INVALID,
@@ -23,7 +23,7 @@ def check_path(path: str) -> None:
 
 
 def check_not_nested(directories: Directories, path: str, others: Iterable[str]) -> None:
-    """FOREIGN_FOLDER if the directory contains one of ``others``, or is inside one of them or
+    """Raise FOREIGN_FOLDER if the directory contains one of ``others``, or is inside one of them or
     inside the data directory of any server."""
     own = PurePosixPath(directories.resolve(path))
     for other in others:
@@ -42,6 +42,7 @@ def check_not_nested(directories: Directories, path: str, others: Iterable[str])
 
 
 async def disk_id(disk: Disk, identity: Identity, path: str) -> str | None:
-    """The id of a disk of this server; None without an identity file. FOREIGN_FOLDER, CORRUPT."""
+    """Return the id of a disk of this server, or None if it has no identity file. Raises
+    FOREIGN_FOLDER or CORRUPT."""
     found = await read_identity(disk, identity, path)
     return None if found is None else str(found.get("disk", FIRST_ID))

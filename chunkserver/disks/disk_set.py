@@ -1,5 +1,4 @@
-"""The disks of one chunkserver: opens them at the start, takes failed ones out of service, and
-keeps the disk table."""
+"""Manages the disks of one chunkserver: opens them, retires failed ones, stores the disk table."""
 
 from __future__ import annotations
 
@@ -34,8 +33,11 @@ log = logging.getLogger(__name__)
 
 
 class DiskSetup(NamedTuple):
-    """``data``: the path of ``ports.disk``. ``configured``: further disks. ``table_file``: the copy
-    of the table outside the disks. Without ``directories`` the server has one disk only."""
+    """The parameters of a ``DiskSet``.
+
+    ``data``: the path of ``ports.disk``. ``configured``: additional disks. ``table_file``: the copy
+    of the disk table outside the disks. Without ``directories``, the server has only one disk.
+    """
 
     identity: Identity
     settings: Settings
@@ -48,7 +50,7 @@ class DiskSetup(NamedTuple):
 
 
 class Observer(NamedTuple):
-    """Calls for what the leader must hear."""
+    """Callbacks for the events that must be reported to the leader."""
 
     block_damaged: Callable[[DamagedError], None]
     chunk_changed: Callable[[int], None]
@@ -56,7 +58,7 @@ class Observer(NamedTuple):
 
 
 class DiskSet:
-    """Start ``run`` first."""
+    """All disks of a chunkserver. ``run`` must be started before other methods are used."""
 
     def __init__(self, setup: DiskSetup, ports: Ports) -> None:
         self.setup = setup
@@ -75,7 +77,7 @@ class DiskSet:
         self._tasks: trio.Nursery
 
     def observe(self, observer: Observer) -> None:
-        """Set the observer, and pass on the damage that the recovery has found."""
+        """Set the observer, and pass it the damage that recovery has already found."""
         self._observer = observer
         while self._early_damage:
             observer.block_damaged(self._early_damage.pop(0))
@@ -89,12 +91,12 @@ class DiskSet:
         return record.path or self.setup.data
 
     def in_service(self, record: DiskRecord) -> OpenDisk | None:
-        """The open disk of a record, unless it has failed."""
+        """Return the open disk of a record, or None if the disk is out of service."""
         disk = self._opened.get(record)
         return disk if disk in self.stores.disks else None
 
     def status(self) -> list[DiskStatus]:
-        """All disks, in the order of the table."""
+        """Return the status of all disks, in the order of the table."""
         found = []
         for record in self.table.disks:
             path, disk = self.path_of(record), self.in_service(record)
@@ -108,10 +110,10 @@ class DiskSet:
             found.append(DiskStatus(path, record.id, state, cause, *figures))
         return found
 
-    # --- start and end -------------------------------------------------------------------------
+    # --- startup and shutdown ------------------------------------------------------------------
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Open all disks, and run until cancelled. TideError: no disk is in service."""
+        """Open all disks, and run until cancelled. Raises TideError when no disk is in service."""
         async with trio.open_nursery() as self._tasks:
             await self._load_table()
             await self._check_not_copied()
@@ -125,7 +127,7 @@ class DiskSet:
                 await self.save()
 
     async def stop(self) -> None:
-        """Write everything to stable storage. TideError: the last disk failed meanwhile."""
+        """Flush everything to stable storage. Raises TideError if the last disk fails meanwhile."""
         self._moving.cancel()
         async with trio.open_nursery() as nursery:
             for disk in self.stores.disks:
@@ -168,8 +170,8 @@ class DiskSet:
         return directories.resolve(path) if directories and path else ""
 
     async def _check_not_copied(self) -> None:
-        """A copy of a cluster directory has the paths of the original's disks, and would delete the
-        original's replicas. After a move there is no original."""
+        """Refuse to start from a copy of a cluster directory, which names the original's disks and
+        would delete their replicas. A moved directory passes, because no original remains."""
         home, directories = self.table.home, self.setup.directories
         if directories is None or home in ("", self._home()):
             return
@@ -178,11 +180,12 @@ class DiskSet:
             raise TideError(
                 Code.FOREIGN_FOLDER,
                 f"this chunkserver is a copy of the one in {parent}, and both have the same disks."
-                f" To replace that one for good, move it away or delete {home}",
+                f" To replace the original permanently, move it away or delete {home}",
             )
 
     async def _open_single(self) -> None:
-        """Without a table, an empty directory is formatted, and every error ends the server."""
+        """Open the only disk of a server without a table. Format it if empty; any error is
+        fatal."""
         setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
         claim = None if setup.directories is None else setup.directories.claim(setup.data)
         try:
@@ -205,7 +208,7 @@ class DiskSet:
                 starting.append(await self.reopen(record))
             except TideError as error:
                 if error.code is Code.BUSY:
-                    raise  # another process is this server
+                    raise  # another process is running as this server
                 self._note_failure(record, error)
         for disk in starting:
             await self.admit(disk)
@@ -217,12 +220,13 @@ class DiskSet:
     # --- one disk ------------------------------------------------------------------------------
 
     def disk_at(self, path: str) -> Disk:
-        """The port for a path of the table."""
+        """Return the disk port for a path in the table."""
         assert self.setup.directories is not None
         return self.setup.directories.disk(path) if path else self.ports.disk
 
     async def reopen(self, record: DiskRecord) -> OpenDisk:
-        """Start a formatted disk. Nothing is written to a directory that is not that disk."""
+        """Start a formatted disk. Nothing is written unless the directory has the record's disk
+        id."""
         assert self.setup.directories is not None
         path, disk = self.path_of(record), self.disk_at(record.path)
         found = await disk_id(disk, self.setup.identity, path)
@@ -233,7 +237,7 @@ class DiskSet:
         claim = self.setup.directories.claim(path)
         try:
             if record.failure and disk.exists(BOOT):
-                # The disk may have lost unsynced bytes, as in a crash of the machine.
+                # The disk may have lost unsynced data, as in a machine crash.
                 disk.remove(BOOT)
                 await disk.sync_directory("")
         except BaseException:
@@ -276,7 +280,7 @@ class DiskSet:
         self._observer.disks_changed()
 
     async def close(self, record: DiskRecord, timeout_s: float) -> bool:
-        """Stop an empty or failed disk; whether its files were closed in time."""
+        """Stop an empty or failed disk. Return whether its files were closed within the timeout."""
         disk = self._opened.pop(record, None)
         if disk is None:
             return True
@@ -303,12 +307,12 @@ class DiskSet:
     # --- the table -----------------------------------------------------------------------------
 
     async def check_table_file(self) -> None:
-        """TideError if the copy outside the disks cannot be written."""
+        """Raise TideError if the copy of the table outside the disks cannot be written."""
         async with self._saving:
             await self._write_table_file()
 
     async def save(self) -> bool:
-        """Store the table on all disks and outside; whether at least one copy was written."""
+        """Store the table on all disks and in its file. Return whether any copy was written."""
         async with self._saving:
             self.table.generation += 1
             self.table.home = self._home()
@@ -319,7 +323,7 @@ class DiskSet:
                     await write()
                     copies += 1
                 except TideError as error:
-                    log.warning("a copy of the disk table is not updated: %s", error)
+                    log.warning("cannot update a copy of the disk table: %s", error)
         self._observer.disks_changed()
         return copies > 0
 
@@ -333,7 +337,7 @@ class DiskSet:
         await self.files.write(TABLE, self.table.pack())
 
     def _watch(self) -> None:
-        """With a table, disks are monitored and replicas are moved."""
+        """Start the disk monitors and the mover, which run only on a server with a table."""
         for disk in self.stores.disks:
             disk.monitor()
         if not self._is_moving:

@@ -1,7 +1,7 @@
-"""A disk enters service: of two replicas of one chunk, the worse is deleted.
+"""Deletes the worse of two replicas of one chunk when a disk enters service.
 
-Duplicates remain when a move is interrupted, and when a failed disk returns after its chunks were
-copied to the other disks. Replicas with equal versions have equal synced bytes.
+Duplicates remain after an interrupted move, and when a failed disk returns after its chunks were
+copied to the other disks. Replicas with equal versions have equal synced data.
 """
 
 import logging
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 async def remove_duplicates(stores: Stores, new: OpenDisk) -> None:
-    """Compare ``stores.joining`` with the disks in service."""
+    """Resolve the duplicates between the joining disk ``new`` and the disks in service."""
     if not stores.disks:
         return
     await stores.wait_unstaged(new)

@@ -10,24 +10,24 @@ from ...fs.ports.disk import Disk, DiskSpace, File
 T = TypeVar("T")
 
 UNREADABLE_FILES_MAX = 8
-"""A bad sector costs one replica. With read errors in this many files the disk has failed."""
+"""Read errors in this many files fail the disk. A single bad sector costs only one replica."""
 
 
 class Monitor(Protocol):
-    """Is told of errors."""
+    """Receives the errors of a disk."""
 
     def fail(self, error: TideError) -> None:
-        """The disk has failed."""
+        """Mark the disk as failed."""
         ...
 
     def suspect(self) -> None:
-        """The error may have another cause than the disk, such as too many open files."""
+        """Report an error that the disk may not have caused, such as too many open files."""
         ...
 
 
 class MonitoredDisk:
-    """Without a ``monitor``, errors pass unchanged. With one, all but NO_SPACE become DEVICE_ERROR,
-    after which a client uses another replica."""
+    """Wraps a disk port. Without a ``monitor``, errors pass unchanged. With a monitor, all errors
+    except NO_SPACE become DEVICE_ERROR, which makes a client use another replica."""
 
     def __init__(self, disk: Disk) -> None:
         self.monitor: Monitor | None = None
@@ -36,7 +36,7 @@ class MonitoredDisk:
         self._unreadable: set[str] = set()
 
     def call(self, report: Callable[[TideError], None], work: Callable[..., T], *values: Any) -> T:
-        """Call the real port; ``report`` gets its error."""
+        """Call a method of the underlying port, and pass its error to ``report``."""
         if self.failure is not None:
             raise TideError(Code.DEVICE_ERROR, self.failure.detail)
         try:
@@ -47,7 +47,7 @@ class MonitoredDisk:
     async def wait(
         self, report: Callable[[TideError], None], work: Callable[..., Awaitable[T]], *values: Any
     ) -> T:
-        """Like ``call``, for a method that waits."""
+        """Like ``call``, for an asynchronous method."""
         try:
             return await self.call(report, work, *values)
         except TideError as error:
@@ -60,14 +60,14 @@ class MonitoredDisk:
         raise TideError(Code.DEVICE_ERROR, error.detail) from None
 
     def write_failed(self, error: TideError) -> None:
-        """A write or sync failed: the content of the disk is unknown."""
+        """Handle a failed write or sync, after which the content of the disk is unknown."""
         if error.code not in (Code.DEVICE_ERROR, Code.READ_ONLY):
             self.call_failed(error)
         elif self.monitor is not None:
             self.monitor.fail(error)
 
     def read_failed(self, path: str, error: TideError) -> None:
-        """A file cannot be read."""
+        """Handle a failed read of the file ``path``."""
         self._unreadable.add(path)
         if len(self._unreadable) < UNREADABLE_FILES_MAX:
             self.call_failed(error)
@@ -75,7 +75,7 @@ class MonitoredDisk:
             self.write_failed(error)
 
     def call_failed(self, error: TideError) -> None:
-        """Any other call failed."""
+        """Handle the failure of a call other than a read, a write or a sync."""
         if self.monitor is not None:
             self.monitor.suspect()
 

@@ -1,8 +1,8 @@
-"""Moves replicas between the disks of one server: off draining disks, and off full ones.
+"""Moves replicas off the draining and full disks of a chunkserver to its other disks.
 
-A chunk is copied while it may be written. Then its requests are held back, the source is synced,
-the changed blocks are copied again, the copy is committed, and the source is deleted. A crash
-leaves one replica, or two equal ones (``duplicates.py``).
+A chunk is first copied while it stays writable. Then its requests are blocked, the source is
+synced, the changed blocks are copied again, the copy is committed, and the source is deleted. A
+crash leaves one replica, or two equal replicas (``duplicates.py``).
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ MOVES_AT_ONCE = 4
 PIECE_BYTES = 1 * MIB
 SYNC_BYTES = 8 * MIB
 FULL_PARTS = 20
-"""A disk is full with less free space than one chunk and than one part in this many."""
+"""A disk is full if its free space is below both one chunk and this fraction (1/n) of its size."""
 
 log = logging.getLogger(__name__)
 
 
 class Mover:
-    """``on_changed``: the leader must hear of this chunk."""
+    """Moves replicas. ``on_changed`` is called for a chunk that must be reported to the leader."""
 
     def __init__(
         self, stores: Stores, below: Callable[[int], int], on_changed: Callable[[int], None]
@@ -43,12 +43,13 @@ class Mover:
         self._on_changed = on_changed
         self._sources: set[OpenDisk] = set()
         self._requested: dict[int, bool] = {}
-        """The chunks that writers wait for. False: the move has just failed."""
+        """The chunks whose move a writer is waiting for. The value is False after a recent
+        failure."""
         self._request_limit = trio.CapacityLimiter(MOVES_AT_ONCE)
         self._tasks: trio.Nursery
 
     async def run(self) -> None:
-        """Until cancelled. Each disk has its own task, so a hung disk delays no other."""
+        """Run until cancelled. Each disk has its own task, so a hung disk delays no other."""
         async with trio.open_nursery() as self._tasks:
             before, self._stores.request_move = self._stores.request_move, self.request
             try:
@@ -71,7 +72,8 @@ class Mover:
                 disk.obstacle = ""
 
     def request(self, handle: int, length: int) -> bool:
-        """A chunk cannot grow by ``length`` on its disk: whether it is moving to another one."""
+        """Request the move of a chunk that cannot grow by ``length`` on its disk. Return whether
+        the chunk is moving."""
         if handle not in self._requested:
             if self._target_for(handle, length) is None:
                 return False
@@ -80,7 +82,7 @@ class Mover:
         return self._requested[handle]
 
     def _target_for(self, handle: int, length: int) -> OpenDisk | None:
-        """The emptiest other disk, if it has space for the chunk and its growth."""
+        """Return the other disk with the most free space, if the chunk and its growth fit there."""
         source, entry = self._stores.find(handle), self._stores.entry(handle)
         free = {d: d.space().free_bytes for d in self._stores.accepting() if d is not source}
         if entry is None or not free:
@@ -95,13 +97,13 @@ class Mover:
                     await self._move(handle, self._stores.of(handle), target)
         except TideError as error:
             if error.code not in (Code.NO_CHUNK, Code.BUSY):
-                log.warning("chunk %016x cannot leave its full disk: %s", handle, error)
+                log.warning("chunk %016x cannot be moved off its full disk: %s", handle, error)
                 self._requested[handle] = False
                 await trio.sleep(RETRY_AFTER_S)
         del self._requested[handle]
 
     def _targets(self, source: OpenDisk) -> list[OpenDisk]:
-        """The disks to which replicas of ``source`` should move now."""
+        """Return the disks to which replicas of ``source`` should move now."""
         if source not in self._stores.disks:
             return []
         others = [d for d in self._stores.disks if d is not source and not d.record.draining]

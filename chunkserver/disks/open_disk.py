@@ -1,4 +1,4 @@
-"""One disk while it is open: its store, its scrub, and the probe that detects its failure."""
+"""An open disk: its store, its scrub, and the probe that detects its failure."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -24,7 +24,7 @@ HUNG_AFTER_S = 60.0
 
 
 class OpenDisk:
-    """``on_failure`` is called once, at the moment of the failure."""
+    """One open disk. ``on_failure`` is called once, when the disk fails."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class OpenDisk:
         self.store = store
         self.device = 0 if claim is None else claim.device
         self.obstacle = ""
-        """Why the last attempt to move its replicas left some."""
+        """The reason why the last attempt did not move all replicas off this disk."""
         self.started = trio.Event()
         """Set when the store has recovered, or the disk has failed."""
         self.ended = trio.Event()
@@ -83,7 +83,7 @@ class OpenDisk:
             self._tasks.start_soon(task)
 
     def start_scrub(self, bytes_per_s: int) -> None:
-        """Check all replicas in the background; 0: never."""
+        """Start verifying all replicas in the background. A rate of 0 disables the scrub."""
         if bytes_per_s:
             self._start(partial(scrub, self.store, bytes_per_s))
 
@@ -99,7 +99,7 @@ class OpenDisk:
         return self.disk.failure is not None
 
     def monitor(self) -> None:
-        """From now on, errors and probes take the disk out of service."""
+        """Start monitoring: errors and failed probes then take the disk out of service."""
         if self.disk.monitor is None and not self.has_failed:
             self.disk.monitor = self
             self._start(self._probe_forever)
@@ -115,12 +115,12 @@ class OpenDisk:
             self._stopped_or_failed.set()
 
     def suspect(self) -> None:
-        """Probe now."""
+        """Trigger a probe immediately."""
         self._probe_due.set()
 
     async def _watch_directory(self) -> None:
-        """Until the disk is monitored: open files keep working in a deleted directory. This check
-        writes nothing, so an idle single disk stays idle."""
+        """Detect a deleted directory, in which open files keep working, until monitoring starts.
+        The check writes nothing, so an idle single disk stays idle."""
         while self.disk.monitor is None:
             self._check_present()
             await trio.sleep(PROBE_EVERY_S)
@@ -141,7 +141,7 @@ class OpenDisk:
         with trio.move_on_after(HUNG_AFTER_S) as timeout:
             await self._claim.probe()
         if timeout.cancelled_caught:
-            # Threads that hang on this disk must not keep the other disks from getting any.
+            # Threads that hang on this disk must not exhaust the pool that the other disks use.
             threads = trio.to_thread.current_default_thread_limiter()
             threads.total_tokens += threads.borrowed_tokens
             raise TideError(Code.TIMED_OUT, f"a write did not complete in {HUNG_AFTER_S:.0f} s")
@@ -153,19 +153,19 @@ class OpenDisk:
                 raise TideError(Code.DEVICE_ERROR, f"{self.path}/{name} has disappeared")
 
     async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
-        """See ``server_files.Holder``."""
+        """Apply ``work`` to the disk: see ``Holder``."""
         if self.disk.monitor is not None:
-            self._check_present()  # or a file would be created in an unmounted mount point
+            self._check_present()  # never create a file in an unmounted mount point
         await self.store.checkpointer.jobs.run(partial(work, self.disk))
 
     # --- content -------------------------------------------------------------------------------
 
     def holds(self, handle: int) -> bool:
-        """Whether the disk has a replica, even one that is not indexed yet."""
+        """Whether the disk has a replica of the chunk, indexed or not."""
         return handle in self.store.table.index or handle in self.store.table.unindexed
 
     def handles(self) -> list[int]:
-        """All replicas."""
+        """Return the handles of all replicas on the disk."""
         return [*self.store.table.index, *self.store.table.unindexed]
 
     @property
@@ -173,7 +173,7 @@ class OpenDisk:
         return len(self.store.table.index) + len(self.store.table.unindexed)
 
     def space(self) -> DiskSpace:
-        """As ``Store.space``; none if the file system does not answer."""
+        """Like ``Store.space``, but zero if the file system returns an error."""
         try:
             return self.store.space()
         except TideError:

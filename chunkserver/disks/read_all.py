@@ -1,4 +1,4 @@
-"""ReadAll: read all chunks as fast as the disk allows, a part with each request."""
+"""ReadAll: verifies all replicas at full disk speed, one batch per request."""
 
 import trio
 
@@ -8,11 +8,11 @@ from ..storage.scrub import damaged_blocks
 from .stores import Stores
 
 READ_S = 1.0
-"""After so long no further chunk is begun."""
+"""A request starts no further chunk after this time."""
 
 
 async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
-    """See the request."""
+    """Verify the next batch of replicas: see ``ReadAll``."""
     for disk in stores.disks:
         await disk.store.inventory.complete.wait()
     until = trio.current_time() + READ_S
@@ -28,7 +28,7 @@ async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
                 async with stores.using(handle) as store:
                     found = await damaged_blocks(store, handle)
             except TideError as error:
-                if error.code is not Code.NO_CHUNK:  # it was deleted meanwhile
+                if error.code is not Code.NO_CHUNK:  # NO_CHUNK: deleted meanwhile
                     unread.append((handle, str(error)))
             else:
                 damaged += [(handle, entry.version, offset) for offset in found]

@@ -1,4 +1,4 @@
-"""Small files that belong to the server as a whole, such as its term: each disk has a copy."""
+"""Small server-wide files, such as the term, of which each disk has a copy."""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,12 +22,13 @@ class Holder(Protocol):
     """A disk that is in service."""
 
     async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
-        """Apply ``work`` to the disk. TideError as soon as the disk fails, also if it hangs."""
+        """Apply ``work`` to the disk. Raises TideError as soon as the disk fails, even if it
+        hangs."""
         ...
 
 
 class ServerFiles:
-    """Writes go to all ``holders``; a reader chooses the newest of the copies."""
+    """Writes each file to all ``holders``, and reads the newest copy."""
 
     def __init__(self, holders: Callable[[], Sequence[Holder]]) -> None:
         self._holders = holders
@@ -35,8 +36,8 @@ class ServerFiles:
         self._writing = trio.StrictFIFOLock()
 
     async def read_highest(self, name: str) -> int | None:
-        """The highest number in the copies of a file; None: there is no copy. TideError if some
-        exist and none is valid."""
+        """Return the highest number in the copies of a file, or None if there is no copy. Raises
+        TideError if copies exist and none is valid."""
         found: list[int] = []
 
         async def read_one(disk: Disk) -> None:
@@ -54,19 +55,19 @@ class ServerFiles:
         return max(found, default=None)
 
     async def write(self, name: str, content: bytes) -> None:
-        """Replace all copies, on stable storage. TideError if no disk took the content."""
+        """Replace all copies durably. Raises TideError if no disk stored the content."""
         async with self._writing:
             self._current[name] = content
             await self._write(name)
 
     async def spread(self) -> None:
-        """Update all copies: a disk is new, or was out of service."""
+        """Rewrite all copies, after a disk was added or has returned to service."""
         async with self._writing:
             for name in list(self._current):
                 try:
                     await self._write(name)
                 except TideError as error:
-                    log.warning("%s is not updated: %s", name, error)
+                    log.warning("cannot update %s: %s", name, error)
 
     async def _write(self, name: str) -> None:
         holders = list(self._holders())
@@ -74,7 +75,7 @@ class ServerFiles:
         if len(errors) == len(holders):
             raise errors[0] if errors else TideError(Code.DEVICE_ERROR, "no disk is in service")
         for error in errors:
-            log.warning("a copy of %s is not updated: %s", name, error)
+            log.warning("cannot update a copy of %s: %s", name, error)
 
 
 async def _replace(name: str, content: bytes, disk: Disk) -> None:
@@ -99,7 +100,7 @@ async def _on_all(
 
 
 async def read_file(disk: Disk, name: str) -> bytes | None:
-    """The content of a small file; None if it does not exist."""
+    """Return the content of a small file, or None if it does not exist."""
     if not disk.exists(name):
         return None
     file = disk.open(name)

@@ -10,7 +10,7 @@ from .open_disk import OpenDisk
 
 
 def shares(disks: Sequence[OpenDisk]) -> dict[OpenDisk, DiskSpace]:
-    """The space of each disk. Directories on one file system divide its space."""
+    """Return the space of each disk. Directories on one file system share its space."""
     by_device: dict[int, list[OpenDisk]] = {}
     for disk in disks:
         by_device.setdefault(disk.device, []).append(disk)
@@ -36,13 +36,13 @@ def _sum(spaces: Sequence[DiskSpace]) -> DiskSpace:
 
 
 def combined(disks: Sequence[OpenDisk]) -> DiskSpace:
-    """The space of all, with each file system counted once."""
+    """Return the total space of the disks, counting each file system once."""
     return _sum(list(shares(disks).values()))
 
 
 def choose(disks: Sequence[OpenDisk], below: Callable[[int], int]) -> OpenDisk:
-    """One disk at random, weighted by free space. A disk without space for a whole chunk is chosen
-    only if it has the most space."""
+    """Choose a disk at random, weighted by free space. If no disk has space for a whole chunk,
+    choose the disk with the most space."""
     if len(disks) == 1:
         return disks[0]
     free = {disk: space.free_bytes for disk, space in shares(disks).items()}

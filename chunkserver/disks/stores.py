@@ -1,7 +1,7 @@
-"""The stores of all disks in service, as one: each call goes to the disk that has the chunk.
+"""Presents the stores of all disks in service as one, routing each call to the chunk's disk.
 
-A chunk is on one disk only, except at the end of a move, when two disks have equal replicas. During
-that step (``exclusively``) all calls that change the chunk or wait for a disk are held back.
+A chunk is on only one disk, except at the end of a move, when two disks have equal replicas. That
+step (``exclusively``) blocks all calls that change the chunk or wait for a disk.
 """
 
 from __future__ import annotations
@@ -26,21 +26,23 @@ from .space import choose, combined
 
 
 class Stores:
-    """Methods without a description are those of ``Store``. ``below(n)``: a random number."""
+    """The stores of a chunkserver. Undocumented methods behave like those of ``Store``.
+    ``below(n)`` returns a random number less than n."""
 
     def __init__(self, below: Callable[[int], int]) -> None:
         self.disks: list[OpenDisk] = []
-        """Replaced, never changed in place, so that a loop over it may wait."""
+        """The disks in service. The list is replaced, never mutated, so a loop over it may
+        await."""
         self.joining: OpenDisk | None = None
         """A disk that is about to enter service: its chunks must not be created elsewhere."""
         self.changes = 0
-        """How often replicas appeared or disappeared with a disk."""
+        """Counts the events in which replicas appeared or disappeared with a disk."""
         self.creation_floor: int | None = 0
-        """No chunk is created at this version or an older one: it may have been on a failed disk,
-        and an empty replica would pass for the lost one. None: the leader, which names the
-        version, has not heard of the failure yet."""
+        """No chunk is created at or below this version: it may have been on a failed disk, and an
+        empty replica would be mistaken for the lost one. None until the leader, which supplies the
+        version, has been notified of the failure."""
         self.request_move: Callable[[int, int], bool] = lambda handle, length: False
-        """See ``Mover.request``."""
+        """Requests the move of a chunk off a full disk: see ``Mover.request``."""
         self._below = below
         self._staged: dict[int, OpenDisk] = {}
         self._users: dict[int, int] = {}
@@ -48,24 +50,25 @@ class Stores:
         self._frozen: dict[int, int] = {}
         self._released = trio.lowlevel.ParkingLot()
 
-    # --- which disk ----------------------------------------------------------------------------
+    # --- routing -------------------------------------------------------------------------------
 
     def find(self, handle: int) -> OpenDisk | None:
-        """The disk that has a chunk in its index."""
+        """Return the disk that has the chunk in its index, or None."""
         for disk in self.disks:
             if handle in disk.store.table.index:
                 return disk
         return None
 
     def of(self, handle: int) -> OpenDisk:
-        """Like ``find``; NO_CHUNK."""
+        """Like ``find``, but raises NO_CHUNK instead of returning None."""
         disk = self.find(handle)
         if disk is None:
             raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
         return disk
 
     def accepting(self) -> list[OpenDisk]:
-        """The disks for new replicas: draining ones only if no other is left."""
+        """Return the disks for new replicas. Draining disks qualify only if no other disk is
+        left."""
         return [disk for disk in self.disks if not disk.record.draining] or self.disks
 
     def _place(self, handle: int) -> OpenDisk:
@@ -77,7 +80,7 @@ class Stores:
         return disk if disk is not None else choose(self.accepting(), self._below)
 
     def space(self) -> DiskSpace:
-        """The space for new replicas; the replicas on draining disks count as used space."""
+        """Return the space for new replicas. Replicas on draining disks count as used space."""
         accepting = self.accepting()
         total_bytes, free_bytes = combined(accepting)
         counted = {disk.device for disk in accepting}
@@ -103,7 +106,7 @@ class Stores:
         return 0 if entry is None else entry.lost
 
     def handles(self) -> set[int]:
-        """All chunks that are indexed."""
+        """Return the handles of all indexed chunks."""
         return set().union(*(disk.store.table.index for disk in self.disks))
 
     def reports(self, handles: Iterable[int]) -> list[ChunkReport]:
@@ -120,7 +123,7 @@ class Stores:
 
     @property
     def has_unindexed(self) -> bool:
-        """Whether the header of some chunk was not read yet."""
+        """Whether any chunk header has not been read yet."""
         for disk in self.disks:  # noqa: SIM110 (each request calls this; a generator is slower)
             if disk.store.table.unindexed:
                 return True
@@ -138,7 +141,7 @@ class Stores:
     # --- reading and writing -------------------------------------------------------------------
 
     def create(self, handle: ChunkHandle, version: ChunkVersion, space_bytes: int) -> None:
-        """Create an empty chunk on a disk with this much free space."""
+        """Create an empty chunk on a disk that has ``space_bytes`` free."""
         if self.creation_floor is None or version <= self.creation_floor:
             raise TideError(
                 Code.OUT_OF_ORDER,
@@ -149,8 +152,8 @@ class Stores:
         store.create(handle, version)
 
     def check_space(self, handle: int, length: int) -> None:
-        """NO_SPACE unless a chunk can grow by ``length``. BUSY: it is moving to a disk where it
-        can."""
+        """Raise NO_SPACE unless the chunk can grow by ``length``, or BUSY if the chunk is moving to
+        a disk where it can."""
         try:
             self.of(handle).store.check_space(length)
         except TideError as error:
@@ -160,10 +163,13 @@ class Stores:
 
     def _move_if_possible(self, handle: int, length: int) -> None:
         if self.request_move(handle, length):
-            raise TideError(Code.BUSY, f"chunk {handle:016x} is leaving a full disk", delay_ms=100)
+            raise TideError(
+                Code.BUSY, f"chunk {handle:016x} is moving off a full disk", delay_ms=100
+            )
 
     def writable(self, handle: int, version: int) -> Store | None:
-        """The store for a write, valid until the next await. None: call ``preload``."""
+        """Return the store for a write, valid until the next await. After None, call
+        ``preload``."""
         if handle in self._exclusive:
             return None
         if self._frozen and self._frozen.get(handle) == version:
@@ -189,14 +195,14 @@ class Stores:
 
     async def set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
         if self.creation_floor is None and self.find(handle) is None:
-            # After NO_CHUNK, a leader that does not know of the failure declares the chunk lost.
+            # NO_CHUNK would make a leader that is unaware of the failure declare the chunk lost.
             raise TideError(Code.DEVICE_ERROR, f"chunk {handle:016x} may be on a failed disk")
         async with self.using(handle) as store:
             await store.set_version(handle, version_min, version, cut)
 
     @asynccontextmanager
     async def loaded(self, handle: int) -> AsyncIterator[Chunk]:
-        """The state of a chunk, which stays on its disk meanwhile."""
+        """Yield the state of a chunk, and prevent the chunk from moving meanwhile."""
         async with self.using(handle) as store:
             with await store.table.load(handle) as chunk:
                 yield chunk
@@ -230,7 +236,7 @@ class Stores:
         space_bytes: int = 0,
         target: OpenDisk | None = None,
     ) -> StagedChunk:
-        """``target``: the disk to which the chunk moves."""
+        """Begin a staged replica. ``target`` is the destination disk if the chunk is moving."""
         if handle in self._staged:
             raise TideError(Code.BUSY, f"chunk {handle:016x} is already being copied")
         disk = self._place(handle) if target is None else target
@@ -251,7 +257,7 @@ class Stores:
         return disk in self._staged.values()
 
     async def wait_unstaged(self, disk: OpenDisk) -> None:
-        """Return when no chunk of this disk is being copied to another one."""
+        """Wait until no chunk of this disk is being copied to another disk."""
         while any(map(disk.holds, self._staged)):
             await self._released.park()
 
@@ -259,7 +265,7 @@ class Stores:
 
     @asynccontextmanager
     async def using(self, handle: int) -> AsyncIterator[Store]:
-        """The store of a chunk, which stays on its disk meanwhile. NO_CHUNK."""
+        """Yield the store of a chunk, and prevent the chunk from moving. Raises NO_CHUNK."""
         while handle in self._exclusive:
             await self._released.park()
         with self._used((handle,)):
@@ -281,7 +287,7 @@ class Stores:
 
     @asynccontextmanager
     async def exclusively(self, handle: int) -> AsyncIterator[None]:
-        """Wait for the calls in progress on a chunk, and hold back new ones."""
+        """Wait for the calls in progress on a chunk, and block new calls."""
         while handle in self._exclusive:
             await self._released.park()
         self._exclusive.add(handle)
@@ -294,12 +300,12 @@ class Stores:
             self._released.unpark_all()
 
     def freeze(self, handle: int, version: int) -> None:
-        """Refuse writes at this version: a failed disk may hold a second replica that has it, and
-        replicas with equal versions must have equal bytes."""
+        """Refuse writes at this version. A failed disk may hold a second replica at the same
+        version, and replicas with equal versions must have equal data."""
         self._frozen[handle] = version
 
     async def discard(self, disk: OpenDisk, chunks: Sequence[tuple[int, int]]) -> None:
-        """Delete second replicas. A disk that cannot delete them must leave service."""
+        """Delete duplicate replicas. A disk that cannot delete them is taken out of service."""
         with suppress(TideError):
             await disk.store.delete(chunks)
         if any(disk.holds(handle) for handle, _ in chunks):

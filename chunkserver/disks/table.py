@@ -1,8 +1,8 @@
-"""The disk table: which disks a chunkserver has.
+"""The disk table, which lists the disks of a chunkserver.
 
-Each disk has a copy, and one more is beside the configuration file, so that a start finds the
-other disks when the first one is absent. The copy with the highest generation counts. A chunkserver
-that never had a second disk has no table.
+Each disk has a copy. A further copy is beside the configuration file, so that the server finds its
+other disks when the first is absent. The copy with the highest generation is authoritative. A
+chunkserver that never had a second disk has no table.
 """
 
 import logging
@@ -18,7 +18,7 @@ TABLE = "disks"
 FIRST_PATH = ""
 """Stands for the ``data`` directory of the configuration, which may be moved."""
 FIRST_ID = "0" * 16
-"""Of the disk that a chunkserver starts with. Its identity file has no disk id."""
+"""The id of a chunkserver's first disk, whose identity file contains no disk id."""
 UNOPENED = "the disk was not opened after it was added"
 """The ``failure`` of a new disk until it is in service."""
 
@@ -26,8 +26,8 @@ log = logging.getLogger(__name__)
 
 
 class DiskRecord(msgspec.Struct, eq=False):
-    """One disk. ``failure``: why it is out of service. ``id`` is empty for a directory of the
-    configuration that could not be formatted yet."""
+    """One disk. ``failure``: why it is out of service. ``id`` is empty for a configured directory
+    that could not be formatted yet."""
 
     path: str
     id: str
@@ -36,8 +36,9 @@ class DiskRecord(msgspec.Struct, eq=False):
 
 
 class DiskTable(msgspec.Struct):
-    """``generation`` 0: never stored. ``removed``: paths of the configuration that are not used.
-    ``home``: the copy outside the disks that was written last."""
+    """The content of the table. ``generation`` is 0 if the table was never stored. ``removed``:
+    configured paths that are not used. ``home``: the path of the last copy written outside the
+    disks."""
 
     cluster: str
     server: int
@@ -47,12 +48,12 @@ class DiskTable(msgspec.Struct):
     home: str = ""
 
     def pack(self) -> bytes:
-        """The content of the file."""
+        """Encode the table as the content of its file."""
         return msgspec.json.format(msgspec.json.encode(self)) + b"\n"
 
 
 async def read_table(disk: Disk, name: str, identity: Identity) -> DiskTable | None:
-    """One copy; None if it is missing, unreadable, or that of another server."""
+    """Read one copy. Return None if it is missing, unreadable, or belongs to another server."""
     try:
         data = await read_file(disk, name)
         table = None if data is None else msgspec.json.decode(data, type=DiskTable)

@@ -1,7 +1,7 @@
-"""AssembleChunk: make a new chunk from ranges of other ones, stored here or elsewhere.
+"""AssembleChunk: creates a chunk from ranges of other chunks, local or remote.
 
-The chunk is made as a clone is (`clone_chunk.py`). It exists only if its bytes have the digest that
-the client has computed from its own copy, so a source that changes meanwhile does no harm.
+The chunk is created like a clone (`clone_chunk.py`). It is committed only if its data matches the
+digest that the client computed from its own file, so a concurrent change of a source is harmless.
 """
 
 import logging
@@ -26,8 +26,8 @@ log = logging.getLogger(__name__)
 async def assemble_chunk(
     store: Stores, peers: PeerPool, server: int, request: AssembleChunk, committing: Committing
 ) -> None:
-    """Make the new chunk on this ``server``, on stable storage. LAYOUT_CHANGED when the sources do
-    not have the expected bytes; other errors as for a clone."""
+    """Create the chunk durably on this ``server``. Raises LAYOUT_CHANGED if the sources do not have
+    the expected data, and otherwise the errors of ``clone_chunk``."""
     _check(request)
     check_version(store, request.handle, request.version)
     space_bytes = sum(part.length for part in request.parts)
@@ -46,7 +46,7 @@ def _check(request: AssembleChunk) -> None:
         detail = f"{len(request.parts)} parts; the limit is {ASSEMBLED_PARTS_MAX}"
         raise TideError(Code.INVALID, detail)
     if not 0 <= request.seed < SEED_END:
-        raise TideError(Code.INVALID, f"a seed of {request.seed}")
+        raise TideError(Code.INVALID, f"seed {request.seed} is out of range")
     for source in request.sources:
         if source.handle == request.handle or not source.replicas:
             raise TideError(Code.INVALID, f"chunk {source.handle:016x} cannot be a source")
@@ -92,7 +92,7 @@ async def _fill(request: AssembleChunk, sources: list[list[Read]], staged: Stage
 
 
 async def _read(replicas: list[Read], offset: int, length: int) -> Buffer:
-    """Read from the first replica that answers. One that fails is removed from the list."""
+    """Read from the first replica that answers, and remove failed replicas from the list."""
     while True:
         try:
             data = await replicas[0](offset, length)

@@ -1,8 +1,8 @@
-"""CloneChunk: make a new chunk from the first bytes of another one, stored here or elsewhere.
+"""CloneChunk: creates a chunk from a prefix of another chunk, local or remote.
 
-The source checks the bytes when it reads them; the clone gets checksums of its own. Like a copy, a
-clone is a separate file until it is complete and on stable storage. So a crash leaves the whole
-clone or nothing, and the journal needs no record of it.
+The source verifies the data as it reads; the clone gets its own checksums. Like a copy, a clone is
+staged in a separate file until it is complete and on stable storage. A crash therefore leaves the
+whole clone or nothing, and the journal needs no record of it.
 """
 
 import logging
@@ -26,13 +26,13 @@ from .peers import PeerPool
 log = logging.getLogger(__name__)
 
 Read = Callable[[int, int], Awaitable[Buffer]]
-"""Reads bytes of the source: offset, length. Fewer bytes: the source ends there."""
+"""Reads (offset, length) from the source. A short result marks the end of the source."""
 
 Committing = Callable[[], AbstractAsyncContextManager[None]]
-"""Encloses the step that makes the clone a chunk. It raises TideError if that is not allowed."""
+"""Encloses the commit of a clone. Raises TideError if the commit is not allowed."""
 
 OF_THE_CLONE = frozenset({Code.NO_SPACE, Code.BUSY})
-"""Errors of this server, not of the source: another source would not help."""
+"""Errors of the destination, which another source would not avoid."""
 
 
 async def clone_chunk(
@@ -42,10 +42,10 @@ async def clone_chunk(
     request: CloneChunk,
     committing: Committing = nullcontext,
 ) -> int:
-    """Make the new chunk on this ``server``, on stable storage, and return its digest.
+    """Create the chunk durably on this ``server``, and return its digest.
 
-    When all sources fail, the error of the last one is raised. INVALID; BUSY while the same chunk
-    is being made; NO_SPACE; STALE_VERSION when the chunk exists here at another version.
+    If all sources fail, raises the error of the last source. Also raises INVALID; NO_SPACE; BUSY
+    while the same chunk is being created; STALE_VERSION if the local replica has another version.
     """
     _check(store, request)
     last = TideError(Code.NO_CHUNK, f"chunk {request.source_handle:016x}: no source was named")
@@ -77,7 +77,7 @@ def _check(store: Stores, request: CloneChunk) -> None:
 
 
 def check_version(store: Stores, handle: int, version: int) -> None:
-    """Only a grant raises the version of a chunk."""
+    """Raise STALE_VERSION if a local replica has another version: only a grant may raise it."""
     here = store.version(handle)
     if here is not None and here != version:
         raise stale_version(handle, here, f"{version:x}")
@@ -91,7 +91,8 @@ def readers(
     version: int,
     places: list[ServerPlace],
 ) -> list[Read]:
-    """The named replicas, this server first. Other replicas may have lost bytes in a crash."""
+    """Return a reader for each listed replica, the local one first. An unlisted replica may have
+    lost data in a crash."""
     return [
         partial(_read, store, handle, version)
         if place.server == server
@@ -116,7 +117,7 @@ async def _fetch(
 
 
 def _space_bytes(store: Stores, request: CloneChunk) -> int:
-    """An upper limit for the bytes that the clone stores."""
+    """Return an upper bound for the space that the clone occupies."""
     source = store.entry(request.source_handle)
     return request.length if source is None else min(request.length, source.stored_bytes)
 
@@ -129,12 +130,12 @@ async def make_chunk(
     fill: Callable[[StagedChunk], Awaitable[None]],
     committing: Committing,
 ) -> int:
-    """Make a chunk on stable storage with the bytes that ``fill`` adds; its digest."""
+    """Create a chunk durably from the data that ``fill`` adds, and return its digest."""
     staged = store.stage(ChunkHandle(handle), ChunkVersion(version), space_bytes)
     try:
         await fill(staged)
         digest = staged.digest()
-        await staged.sync()  # first, because a snapshot waits for the commit
+        await staged.sync()  # sync early, because a snapshot waits for the commit
         async with committing():
             check_version(store, handle, version)
             await staged.commit()

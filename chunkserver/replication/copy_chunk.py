@@ -1,7 +1,7 @@
-"""CopyChunk: copy a chunk from another replica, with a check of every byte.
+"""CopyChunk: copies a chunk from another replica, verifying all data.
 
-All replicas may be damaged, each in another place. Then the copy is put together from the good
-blocks of all of them, and of the replica that it replaces.
+If all replicas are damaged, each in a different block, the copy is assembled from their intact
+blocks and those of the replica that it replaces.
 """
 
 import logging
@@ -26,15 +26,14 @@ log = logging.getLogger(__name__)
 
 
 class Piece(NamedTuple):
-    """Bytes of a replica. ``lost``: the newest version at which it may have lost some in a
-    crash."""
+    """Data of a replica. ``lost``: the newest version at which a crash may have lost some of it."""
 
     data: Buffer
     lost: int
 
 
 Read: TypeAlias = Callable[[int, int], Awaitable[Piece]]
-"""Reads from a replica at the version of the copy: offset, length. Fewer bytes: it ends there."""
+"""Reads (offset, length) from a replica at the copy's version. A short result marks the end."""
 
 
 async def copy_chunk(
@@ -44,7 +43,7 @@ async def copy_chunk(
     version: ChunkVersion,
     sources: Sequence[ServerPlace],
 ) -> None:
-    """Store the chunk at ``version``, on stable storage. The last error when all sources fail."""
+    """Store the chunk durably at ``version``. If all sources fail, raise the last error."""
     last = TideError(Code.NO_CHUNK, f"chunk {handle:016x}: no source was named")
     reads: list[Read] = [partial(_fetch, peers, handle, version, source) for source in sources]
     damaged: list[Read] = []
@@ -64,7 +63,7 @@ async def copy_chunk(
         raise last
     own = partial(_read_own, store, handle, version)
     await _copy(store, handle, version, partial(_read_any, [*damaged, own]))
-    log.info("chunk %016x was put together from %d damaged replicas", handle, len(damaged))
+    log.info("chunk %016x was assembled from %d damaged replicas", handle, len(damaged))
 
 
 async def _copy(store: Stores, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
@@ -94,8 +93,7 @@ async def _fetch(
     offset: int,
     length: int,
 ) -> Piece:
-    """From another server, which checks its blocks when it reads them. The RPC frames have
-    checksums."""
+    """Read from another server. That server verifies the blocks, and RPC frames have checksums."""
     reply, data = await peers.exchange(source, ReadChunk(handle, version, offset, length))
     if reply.version != version:
         raise stale_version(
@@ -107,7 +105,7 @@ async def _fetch(
 async def _read_own(
     store: Stores, handle: ChunkHandle, version: ChunkVersion, offset: int, length: int
 ) -> Piece:
-    """From the replica on this server."""
+    """Read from the local replica."""
     data = await store.read(handle, offset, length)
     found = store.version(handle)
     if found != version:
@@ -116,7 +114,7 @@ async def _read_own(
 
 
 async def _read_any(reads: Sequence[Read], offset: int, length: int) -> Piece:
-    """From the first replica that has all of it; if none has, block by block."""
+    """Read from the first replica in which the whole range is intact, or else block by block."""
     last = TideError(Code.NO_CHUNK, "no replica is left")
     for read in reads:
         try:

@@ -1,7 +1,7 @@
-"""FetchAhead: copy a chunk while it may be written, and complete the copy when nobody may.
+"""FetchAhead: copies a chunk while it is writable, and completes the copy once writes are blocked.
 
-So writers do not wait for the whole chunk, only for the blocks that have changed meanwhile. The
-checksums of the blocks tell which these are.
+Writers thus wait only for the blocks that changed meanwhile, not for the whole chunk. The block
+checksums identify those blocks.
 """
 
 import logging
@@ -21,17 +21,17 @@ from ..storage.staged_chunk import StagedChunk
 from .peers import PeerPool
 
 PIECE_BYTES = 256 * KIB
-"""Small enough that other requests do not wait long for one."""
+"""Small enough that a piece does not delay other requests noticeably."""
 SYNC_BYTES = 4 * MIB
 KEPT_S = 60
-"""A copy that is not completed by then is given up."""
+"""A copy that is not completed within this time is discarded."""
 NO_VERSION = ChunkVersion(0)
 
 log = logging.getLogger(__name__)
 
 
 class FetchedAhead:
-    """The copies that wait to be completed."""
+    """The prefetched copies that await completion."""
 
     def __init__(self, store: Stores, peers: PeerPool, tasks: trio.Nursery) -> None:
         self._store = store
@@ -42,7 +42,7 @@ class FetchedAhead:
     async def fetch(
         self, handle: ChunkHandle, sources: Sequence[ServerPlace], bytes_per_s: int
     ) -> None:
-        """Fetch the bytes of a chunk, as they are at the moment, from the first source."""
+        """Fetch the current data of a chunk from the first source."""
         self._drop(handle, self._copies.get(handle))
         copy = self._store.stage(handle, NO_VERSION)
         try:
@@ -65,15 +65,15 @@ class FetchedAhead:
             if len(data) < PIECE_BYTES:
                 break
             if (offset + PIECE_BYTES) % SYNC_BYTES == 0:
-                await copy.sync()  # little at a time: others sync to this disk, too
+                await copy.sync()  # in small steps, because other requests sync this disk too
             await trio.sleep_until(began + (offset + PIECE_BYTES) / bytes_per_s)
         await copy.sync()
 
     async def complete(
         self, handle: ChunkHandle, version: ChunkVersion, sources: Sequence[ServerPlace]
     ) -> bool:
-        """Make a replica at ``version``, which nobody may write, of what was fetched before. False:
-        there is nothing, or it could not be completed."""
+        """Turn the prefetched copy into a replica at ``version``, which must not be writable.
+        Return False if there is no such copy, or if it could not be completed."""
         copy = self._copies.pop(handle, None)
         if copy is None or not sources:
             return False
@@ -81,7 +81,7 @@ class FetchedAhead:
             await self._update(copy, handle, version, sources[0])
             await copy.commit(version)
         except TideError as error:
-            log.info("chunk %016x is copied once more: %s", handle, error)
+            log.info("chunk %016x must be copied again: %s", handle, error)
             return False
         finally:
             copy.close()

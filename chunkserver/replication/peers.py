@@ -32,7 +32,7 @@ Done = Callable[[Any, memoryview], None]
 
 
 class _PooledPeer:
-    """One other chunkserver: an open connection, or the requests that wait for one."""
+    """The connection to one other chunkserver, or the requests that wait for it to open."""
 
     def __init__(self) -> None:
         self.peer: Peer | None = None
@@ -60,7 +60,7 @@ class PeerPool:
         *,
         timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> None:
-        """Send a request behind all earlier ones. ``done`` gets the reply or the TideError."""
+        """Send a request after all earlier ones. ``done`` receives the reply or a TideError."""
         pooled = self._peers.get(place.server)
         if pooled is None:
             pooled = self._peers[place.server] = _PooledPeer()

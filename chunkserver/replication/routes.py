@@ -1,11 +1,10 @@
-"""How the writes to a chunk reach the other replicas: along the chain, or directly. Pure.
+"""Chooses how writes reach the other replicas: along the chain, or directly. Pure.
 
-Along the chain each server sends the bytes once, which is best for many bytes (GFS, section 3.2). A
-small write that is to be synced goes from the primary to all others directly: then nobody waits for
-two servers one after the other.
+In a chain each server sends the data once, which suits large writes (GFS, section 3.2). The primary
+sends a small synchronous write directly to all other replicas, which avoids two hops in series.
 
-Every replica takes the writes in one order, and a write on one route could overtake an earlier one
-on the other. So the route of a chunk changes only when no write to it is on its way.
+All replicas apply writes in the same order, and a write on one route could overtake an earlier
+write on the other. The route of a chunk therefore changes only while no write to it is in flight.
 """
 
 
@@ -24,14 +23,14 @@ class Routes:
         self._routes: dict[int, _Route] = {}
 
     def begin(self, handle: int, *, direct: bool) -> bool:
-        """A write sets out. ``direct`` is the route that would be best for it; returns whether it
-        takes the direct one."""
+        """Register a write whose preferred route is ``direct``. Return whether it is sent
+        directly."""
         route = self._routes.setdefault(handle, _Route(direct))
         route.count += 1
         return route.direct
 
     def end(self, handle: int) -> None:
-        """All replicas have answered a write, or failed."""
+        """Unregister a write after all replicas have answered or failed."""
         route = self._routes[handle]
         route.count -= 1
         if not route.count:

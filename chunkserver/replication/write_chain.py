@@ -1,11 +1,12 @@
-"""WriteChunk: chain replication. Each write passes from replica to replica, in one order per chunk.
-A small synced one goes from the primary to all others (``routes.py``), or comes from the client
-with its number and without a chain.
+"""WriteChunk: chain replication, with one order of writes per chunk.
 
-When a write arrives, the server decides without waiting: is it a repetition, is it in order, is
-there room? Then it forwards the write to the next replica and writes the bytes here; no later write
-can come in between. Only when a block must first be read from disk, the local write waits, and all
-later writes to that chunk wait behind it.
+A write passes from replica to replica. A small synchronous write instead goes from the primary to
+all other replicas (``routes.py``), or arrives from the client with a serial number and no chain.
+
+On arrival, the server checks without waiting whether the write is a retransmission, is in order,
+and fits on the disk. It then forwards the write and applies it locally, before any later write. The
+local write waits only if a block must first be read from disk; later writes to that chunk then
+queue behind it.
 """
 
 from collections import deque
@@ -32,14 +33,15 @@ from .routes import Routes
 from .write_order import ReplyCache, WriteOrder
 
 Extent: TypeAlias = tuple[int, memoryview]
-"""An offset in the chunk, and the bytes for it."""
+"""An offset in the chunk, and the data to write there."""
 
 
 class _Write(msgspec.Struct, eq=False):
-    """One write in progress: what is left to do, who waits for the reply, and how it ended."""
+    """A write in progress: its remaining work, the requests that await its reply, and its
+    outcome."""
 
     server: int
-    """This one."""
+    """The id of this server."""
     request: WriteChunk
     data: memoryview
     serial: int
@@ -47,7 +49,7 @@ class _Write(msgspec.Struct, eq=False):
     done: int = 0
     """How many of its extents are written on this server."""
     store: Store | None = None
-    """The store that took the last of these extents."""
+    """The store to which the last of the written extents went."""
     needed: int = 0
     """The journal record of ``store`` that must be synced before the write is acknowledged."""
     parts: int = 1
@@ -57,15 +59,15 @@ class _Write(msgspec.Struct, eq=False):
     """The servers of the chain that failed."""
     reason: str = ""
     failure: TideError | None = None
-    """Of the local write."""
+    """The error of the local write."""
 
     def done_here(self, failure: TideError | None) -> None:
-        """The local write is done, or has failed."""
+        """Record the outcome of the local write."""
         self.failure = failure
         self.part_done()
 
     def part_done(self) -> None:
-        """The local write or the rest of the chain is done. After both, everybody gets a reply."""
+        """Count the end of the local write or of one forwarded write. After the last, reply."""
         self.parts -= 1
         if not self.parts:
             self.data = EMPTY
@@ -85,7 +87,7 @@ class _Write(msgspec.Struct, eq=False):
             incoming.reply(Written(self.serial))
 
     def _error(self) -> TideError:
-        """It names all servers of the chain that failed: each replica passes the names on."""
+        """Build the error that names all failed servers. Each replica passes the names upstream."""
         failed, reason = self.failed, self.reason
         if self.failure is not None:
             failed, reason = (*failed, self.server), f"{reason}; {self.failure}"
@@ -93,13 +95,13 @@ class _Write(msgspec.Struct, eq=False):
         return TideError(Code.REPLICA_FAILED, f"{reason}: {names}")
 
     def failed_at(self, servers: list[int], reason: str) -> None:
-        """These servers of the chain did not store the write."""
+        """Record that these servers of the chain did not store the write."""
         self.failed += tuple(servers)
         self.reason = f"{self.reason}; {reason}" if self.reason else reason
 
 
 class WriteChain:
-    """Takes the writes to all chunks."""
+    """Handles the writes to all chunks."""
 
     def __init__(
         self,
@@ -122,7 +124,7 @@ class WriteChain:
         self._routes = Routes()
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
-        """Answer a WriteChunk, now or later; an awaitable must be awaited."""
+        """Answer a WriteChunk, now or later. The caller must await a returned awaitable."""
         request = incoming.request
         assert isinstance(request, WriteChunk)
         data, mutation = incoming.payload, incoming.mutation
@@ -141,7 +143,7 @@ class WriteChain:
     # --- admission -----------------------------------------------------------------------------
 
     def _admit(self, request: WriteChunk, length: int) -> int:
-        """The serial number of the write. After a TideError nothing has changed."""
+        """Admit a write and return its serial number. A TideError leaves everything unchanged."""
         handle, version = request.handle, request.version
         if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
             _check_extents(request, length)
@@ -172,7 +174,7 @@ class WriteChain:
         if request.serial not in (0, 1):
             raise TideError(
                 Code.OUT_OF_ORDER,
-                f"chunk {request.handle:016x}: write {request.serial} came first",
+                f"chunk {request.handle:016x}: write {request.serial} arrived before write 1",
             )
         self._stores.create(ChunkHandle(request.handle), ChunkVersion(request.version), length)
         self._write_order.begin(request.handle, request.version)
@@ -192,7 +194,7 @@ class WriteChain:
             self._send(write, chain, incoming.mutation)
 
     def _send(self, write: _Write, places: list[ServerPlace], mutation: Mutation | None) -> None:
-        """Send the write to the first of ``places``, which passes it on to the others."""
+        """Send the write to the first server of the list, which forwards it to the others."""
         request = write.request
         successor, *chain = places
         onward = WriteChunk(
@@ -226,7 +228,7 @@ class WriteChain:
     # --- the local write -----------------------------------------------------------------------
 
     def _write_here(self, write: _Write) -> Awaitable[None] | None:
-        """Write at once if possible; otherwise the awaitable does it, in order."""
+        """Write locally at once if possible. Otherwise return an awaitable that writes in order."""
         handle = write.request.handle
         if handle in self._queues:
             self._queues[handle].append(write)
@@ -242,8 +244,8 @@ class WriteChain:
         return None if self._settle(write) else self._acknowledge(write)
 
     def _try_write(self, write: _Write) -> bool:
-        """``Store.write_nowait`` for all extents that are left. False: a block must be read
-        first, or the chunk is moving to another disk."""
+        """Call ``Store.write_nowait`` for the remaining extents. Return False if a block must be
+        read first, or if the chunk is moving to another disk."""
         request = write.request
         store = self._stores.writable(request.handle, request.version)
         if store is None:
@@ -259,13 +261,13 @@ class WriteChain:
         return True
 
     def _failed_here(self, write: _Write, error: TideError) -> None:
-        """This replica missed a write: it takes no more writes at this version."""
+        """Fail the local write. Having missed a write, the replica refuses more at this version."""
         self._write_order.end(write.request.handle)
         write.done_here(error)
 
     def _settle(self, write: _Write) -> bool:
-        """Have the write acknowledged by the next sync of the journal, or at once, if that is all
-        it waits for. False: ``_acknowledge`` must do it."""
+        """Acknowledge the write now or at the next journal sync, if it waits for nothing else.
+        Return False if ``_acknowledge`` must be used instead."""
         request, store = write.request, write.store
         assert store is not None
         synced_by: int | None = 0
@@ -294,7 +296,7 @@ class WriteChain:
             write.done_here(None)
 
     async def _drain_queue(self, handle: int) -> None:
-        """Do the queued writes to a chunk one after the other, with the reads that each needs."""
+        """Apply the queued writes to a chunk in order, reading the blocks that each needs."""
         queue = self._queues[handle]
         try:
             while queue:
@@ -316,7 +318,7 @@ class WriteChain:
 
 
 def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
-    """The extents of a write: which bytes of the payload belong where."""
+    """Split the payload of a write into its extents."""
     if not request.also:
         return [(request.offset, payload)]
     first = len(payload) - sum(length for _, length in request.also)
@@ -328,7 +330,7 @@ def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
 
 
 def _check_extents(request: WriteChunk, total: int) -> None:
-    """INVALID when an extent is outside the chunk, or when they do not match the payload."""
+    """Raise INVALID if an extent is outside the chunk, or the extents do not match the payload."""
     first = total - sum(length for _, length in request.also)
     for offset, length in ((request.offset, first), *request.also):
         if not 0 <= length <= FRAME_PAYLOAD_MAX_BYTES or not 0 <= offset <= CHUNK_BYTES - length:
@@ -339,7 +341,7 @@ def _check_extents(request: WriteChunk, total: int) -> None:
 
 
 def failed_servers(error: TideError) -> list[int]:
-    """The servers that a REPLICA_FAILED names behind its last colon; none for other errors."""
+    """Return the servers that a REPLICA_FAILED error lists after its last colon, else nothing."""
     if error.code is not Code.REPLICA_FAILED:
         return []
     try:

@@ -1,14 +1,14 @@
-"""The order of writes to each chunk, and a cache of replies for repeated requests. Pure.
+"""The order of writes to each chunk, and a reply cache for retransmitted requests. Pure.
 
-Within one version of a chunk the primary numbers the writes from 1, and every replica takes them in
-that order without gaps (GFS, section 3.1: serial numbers in lease order). A replica that was
-restarted or missed a write cannot tell what came before. It takes no more writes at that version;
-the next grant, with a new version, brings all replicas together again.
+Within one chunk version the primary numbers the writes from 1, and every replica accepts them in
+that order without gaps (GFS, section 3.1: serial numbers in lease order). A replica that has
+restarted or missed a write does not know the earlier writes, so it refuses further writes at that
+version. The next grant, with a new version, resynchronises the replicas.
 
-A write may carry a fencing token: the token of the lock under which its client writes. After a
-write with a higher token it is refused (Chubby, section 2.4). Tokens count for one version only. So
-no replica refuses a write that its primary took, because the primary has seen every write at that
-version. A write at an older version is refused anyway; there the token only tells the reason.
+A write may carry the fencing token of the lock under which its client writes. It is refused after a
+write with a higher token (Chubby, section 2.4). Tokens are compared within one version only. The
+primary has seen every write at that version, so no replica refuses a write that its primary
+accepted. A write at an older version is always refused; its token only selects the error.
 """
 
 from collections import OrderedDict
@@ -46,24 +46,24 @@ class WriteOrder:
         self._chunks: OrderedDict[int, _ChunkOrder] = OrderedDict()
 
     def begin(self, handle: int, version: int) -> None:
-        """The chunk has a new version, and there was no write at it yet."""
+        """Start counting writes at a new version of the chunk."""
         before = self._chunks.pop(handle, _NONE)
         self._chunks[handle] = _ChunkOrder(version, 1, 0, max(before.fence, before.fence_before))
         if len(self._chunks) > CHUNKS_MAX:
             self._chunks.popitem(last=False)
 
     def begin_unless_known(self, handle: int, version: int) -> None:
-        """Like ``begin``, but nothing when writes at that version are already counted."""
+        """Like ``begin``, but does nothing if writes at that version are already counted."""
         order = self._chunks.get(handle)
         if order is None or order.version != version:
             self.begin(handle, version)
 
     def end(self, handle: int) -> None:
-        """Take no more writes: the chunk was deleted, or this replica missed a write."""
+        """Refuse further writes, because the chunk was deleted or this replica missed a write."""
         self._chunks.pop(handle, None)
 
     def check_fence(self, handle: int, version: int, fence: int) -> None:
-        """FENCED when a write at ``version`` has a lower token than an earlier write.
+        """Raise FENCED if a write at ``version`` has a lower token than an earlier write.
 
         The error detail ends with the highest token.
         """
@@ -78,8 +78,8 @@ class WriteOrder:
             )
 
     def take(self, handle: int, version: int, serial: int, fence: int = 0) -> int:
-        """Count one write and return its serial number. OUT_OF_ORDER when ``serial`` is not the
-        next number.
+        """Count one write and return its serial number. Raises OUT_OF_ORDER unless ``serial`` is
+        next.
 
         ``serial`` 0 is always accepted: this server is the primary, and assigns the number.
         """
@@ -95,7 +95,7 @@ class WriteOrder:
         if serial and serial != expected:
             raise TideError(
                 Code.OUT_OF_ORDER,
-                f"chunk {handle:016x} version {version:x}: write {serial} came, {expected} is next",
+                f"chunk {handle:016x} version {version:x}: got write {serial}, expected {expected}",
             )
         order.next_serial += 1
         if fence:
@@ -104,13 +104,14 @@ class WriteOrder:
 
 
 class ReplyCache(Generic[T]):
-    """The outcome of recent writes by client and request: a repetition gets the first reply."""
+    """The outcomes of recent writes by client and request. A retransmission gets the first
+    reply."""
 
     def __init__(self, count_max: int = ANSWERS_MAX) -> None:
         self._replies: OrderedDict[tuple[int, ...], T] = OrderedDict()
         self._count_max = count_max
         self.get = self._replies.get
-        """The entry for a key; None when there is none (any more)."""
+        """Return the entry for a key, or None if it is unknown or was evicted."""
 
     def put(self, key: tuple[int, ...], answer: T) -> None:
         """Add an entry, and drop the oldest when there are too many."""

@@ -1,1 +1,1 @@
-"""Chunks on disk: chunk files, the journal, recovery, and the background check."""
+"""Chunks on disk: chunk files, the journal, recovery, and the scrub."""

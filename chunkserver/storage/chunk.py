@@ -1,19 +1,19 @@
-"""The state of one active chunk: checksums, what is on stable storage, reading and writing.
+"""The state of one active chunk: checksums, durability, reading and writing.
 
 Each 64 KiB block is in one of these states:
 
-- *hole*: it has no checksum and reads as zeros.
-- *unsynced*: written in place and never synced. Nothing was promised, so later writes go in place,
-  too.
-- *syncing*: a sync of the file is in progress that covers the block. New writes go to the journal,
-  because the sync may catch only a part of them.
-- *synced*: durable. New writes go to the journal. Until the journal is synced they are kept in
-  memory and laid over the bytes of the file at each read (the *overlay*); soon after that they are
+- *hole*: the block has no checksum and reads as zeros.
+- *unsynced*: written in place and never synced. No durability was guaranteed, so later writes also
+  go in place.
+- *syncing*: a sync of the file that covers the block is in progress. New writes go to the journal,
+  because the sync could capture them partially.
+- *synced*: durable. New writes go to the journal. Until the journal is synced, they are buffered in
+  memory and applied over the file's data on each read (the *overlay*). Soon afterwards they are
   written in place.
 
-The file of a *clean* chunk is not changed before the journal says so on stable storage: the first
-writes go to the journal. Hence after a crash of the machine, only chunks that have journal records,
-or whose header is not clean, can hold bytes without a valid checksum.
+The file of a *clean* chunk does not change before a durable journal record announces the change:
+the first writes go to the journal. After a machine crash, only a chunk that has journal records, or
+whose header is not clean, can therefore hold data without a valid checksum.
 """
 
 from array import array
@@ -46,7 +46,7 @@ class DamagedError(TideError):
 
 
 class Patch(msgspec.Struct, gc=False):
-    """Bytes from journal record ``sequence`` that belong at ``start`` in a block."""
+    """Data from journal record ``sequence`` that belongs at offset ``start`` of a block."""
 
     sequence: int
     start: int
@@ -54,12 +54,11 @@ class Patch(msgspec.Struct, gc=False):
 
 
 class WritePlan(NamedTuple):
-    """How a write will be carried out; nothing has changed yet. Ranges are (start, stop) in the
-    chunk.
+    """The plan of a write that has not been applied yet. Ranges are (start, stop) in the chunk.
 
-    ``sums`` are the checksums after the write, from block ``first`` on. ``recorded`` are those for
-    the journal record of the range ``journaled``; 0 stands for a block that has unsynced bytes,
-    too.
+    ``sums``: the checksums after the write, from block ``first`` on. ``recorded``: the checksums
+    for the journal record of the range ``journaled``, with 0 for a block that also has unsynced
+    data.
     """
 
     offset: int
@@ -75,49 +74,49 @@ class WritePlan(NamedTuple):
 
 
 class Chunk:
-    """The state of one chunk. Durable changes that await something need ``lock``."""
+    """The state of one chunk. A durable change that awaits anything must hold ``lock``."""
 
     def __init__(self, handle: ChunkHandle, version: ChunkVersion, sums: "array[int]") -> None:
         self.handle = handle
         self.version = version
         self.path = chunk_path(handle)
         self.lock = trio.Lock()
-        self.users = 0  # tasks that use this state while they await something
+        self.users = 0  # the number of tasks that use this state across an await
         self.deleted = False
         self.suspect = False
-        self.lost = 0  # the newest earlier version at which a crash may have lost bytes
+        self.lost = 0  # the newest earlier version at which a crash may have lost data
         self.version_changing = False  # a new version is being stored: no writes
         self.truncate_pending = False  # the file may be longer than ``length``: no writes
-        # a sync failed, so the content of the file is unknown
+        # The error of a failed sync, after which the content of the file is unknown.
         self.failure: TideError | None = None
-        self.metadata_unsynced = False  # its name or its header may not be on stable storage
+        self.metadata_unsynced = False  # the file's name or header may not be durable
 
         self.sums = sums
         self.blocks = sum(1 for found in sums if found)
-        self.unsynced: dict[int, int] = {}  # block -> end of the written bytes in it
+        self.unsynced: dict[int, int] = {}  # block -> end of the data written in it
         self.syncing: set[int] = set()
         self.overlay: dict[int, list[Patch]] = {}
         self.overlay_bytes = 0
-        self.length = 0  # end of the bytes, overlay included
-        self.file_length = 0  # end of the bytes in the file
-        # counts changes of the file: bytes that were read before one are outdated
+        self.length = 0  # end of the data, including the overlay
+        self.file_length = 0  # end of the data in the file
+        # Counts changes of the file. Data that was read before a change is stale.
         self.generation = 0
         self.written_ns = 0
 
         self.floor = 0  # all records up to here are in the file and on stable storage
         self.oldest_record = 0  # the first record that the header does not cover; 0: none
-        # the same, as soon as the header that is being written is in place
+        # The value of ``oldest_record`` once the header that is being written is in place.
         self.oldest_after_header = 0
         self.newest_record = 0
         self.dirty_mark: int | None = None
-        """The journal record from which recovery learns that the chunk may have unsynced bytes."""
+        """The journal record from which recovery learns that the chunk may have unsynced data."""
         self.create_record = 0  # the CREATE record: no write is acknowledged before it is synced
         self._partial_blocks: dict[int, bytearray] = {}
-        """The content of the blocks that were last written partly."""
+        """The content of the most recent partially written blocks."""
 
     @classmethod
     def created(cls, handle: ChunkHandle, version: ChunkVersion, sequence: int) -> "Chunk":
-        """A new, empty chunk with its CREATE record."""
+        """Return a new, empty chunk whose CREATE record has the number ``sequence``."""
         chunk = cls(handle, version, array("Q"))
         chunk.metadata_unsynced = True
         chunk.dirty_mark = 0
@@ -127,9 +126,9 @@ class Chunk:
         return chunk
 
     def measure(self, file: File) -> None:
-        """Read the length from the file.
+        """Determine the length of the chunk from its file.
 
-        A file that is too short for its checksums is damaged. It must not be taken for a shorter
+        A file that is too short for its checksums is damaged, and must not pass for a shorter
         chunk.
         """
         self.file_length = max(file.size() - DATA_START, 0)
@@ -140,13 +139,13 @@ class Chunk:
     # --- records -------------------------------------------------------------------------------
 
     def record_appended(self, sequence: int) -> None:
-        """A journal record about this chunk was appended."""
+        """Note that a journal record for this chunk was appended."""
         self.newest_record = sequence
         self.oldest_record = self.oldest_record or sequence
         self.oldest_after_header = self.oldest_after_header or sequence
 
     def header(self, sequence: int) -> Header:
-        """The header that describes the chunk at the moment of journal record ``sequence``."""
+        """Return the header that describes the chunk as of journal record ``sequence``."""
         sums = array("Q", self.sums)
         for block in self.unsynced:
             sums[block] = 0
@@ -162,7 +161,8 @@ class Chunk:
         )
 
     def check_not_lost(self, since: int) -> None:
-        """OUT_OF_ORDER if a crash may have lost bytes since version ``since`` (0: no check)."""
+        """Raise OUT_OF_ORDER if a crash may have lost data since version ``since`` (0: no
+        check)."""
         lost = self.lost_until_now
         if 0 < since <= lost:
             raise TideError(
@@ -173,12 +173,12 @@ class Chunk:
 
     @property
     def lost_until_now(self) -> int:
-        """The newest version at which a crash may have lost bytes, 0: none."""
+        """The newest version at which a crash may have lost data, or 0."""
         return self.version if self.suspect else self.lost
 
     @property
     def idle(self) -> bool:
-        """Whether its file is complete and nobody uses this state."""
+        """Whether the chunk file is up to date and no task uses this state."""
         dirty = (
             self.oldest_record
             or self.unsynced
@@ -190,7 +190,7 @@ class Chunk:
         return not dirty and not self.users
 
     def __enter__(self) -> "Chunk":
-        """Keep this state in memory, also while the caller awaits something."""
+        """Pin this state in memory, including across awaits."""
         self.users += 1
         return self
 
@@ -199,16 +199,15 @@ class Chunk:
 
     @property
     def stored_bytes(self) -> int:
-        """About how much space it uses."""
+        """The approximate disk space that the chunk occupies."""
         return min(self.blocks * BLOCK_BYTES, self.length)
 
     # --- reading -------------------------------------------------------------------------------
 
     def read_nowait(self, file: File, offset: int, length: int) -> Buffer | None:
-        """Read bytes and check them. Fewer bytes: the chunk ends there. None: they must be read
-        from disk.
+        """Read and verify data. A short result marks the end of the chunk.
 
-        DamagedError names the block.
+        Returns None if the data must be read from disk. Raises DamagedError for a damaged block.
         """
         end = min(offset + length, self.length)
         if end <= offset:
@@ -235,12 +234,12 @@ class Chunk:
                 return self.verified(raw, first, blocks_below(end))[offset - start : end - start]
 
     def extent(self, first: int, stop: int) -> tuple[int, int]:
-        """Where blocks ``first`` to ``stop - 1`` start, and how many bytes of them the file has."""
+        """Return the offset of blocks ``first`` to ``stop - 1``, and their length in the file."""
         start = first * BLOCK_BYTES
         return start, max(min(stop * BLOCK_BYTES, self.length, self.file_length) - start, 0)
 
     def verified(self, raw: Buffer, first: int, stop: int) -> memoryview:
-        """The current content of the blocks, checked; ``raw`` are their bytes in the file."""
+        """Return the verified current content of the blocks, given their ``raw`` file data."""
         size = min(stop * BLOCK_BYTES, self.length) - first * BLOCK_BYTES
         blocks = range(first, stop)
         plain = len(raw) == size and not any(
@@ -267,7 +266,7 @@ class Chunk:
         return memoryview(content)
 
     def sum_at(self, block: int) -> int:
-        """The checksum of a block; 0: it is a hole."""
+        """Return the checksum of a block, or 0 for a hole."""
         return self.sums[block] if block < len(self.sums) else 0
 
     # --- writing -------------------------------------------------------------------------------
@@ -275,10 +274,10 @@ class Chunk:
     def plan_write(
         self, file: File, offset: int, data: memoryview, synced: int
     ) -> WritePlan | None:
-        """Plan how to write ``data``, when the journal is synced up to ``synced``.
+        """Plan a write of ``data``, given that the journal is synced up to record ``synced``.
 
-        None: a block must first be read from disk. DamagedError: a block that is written partly is
-        damaged.
+        Returns None if a block must first be read from disk. Raises DamagedError if a partially
+        written block is damaged.
         """
         sums = array("Q")
         touched = list(spans(offset, len(data)))
@@ -310,8 +309,8 @@ class Chunk:
         return WritePlan(offset, data, first, sums, (start, stop), recorded, in_place)
 
     def is_synced(self, offset: int, length: int) -> bool:
-        """Whether the one or two blocks of a range are in that state. A write to a part of them
-        needs no plan: ``patched``, one record, and ``patch_done``."""
+        """Whether the one or two blocks of a range are *synced*. A partial write to such blocks
+        needs no plan, only ``patched``, one journal record, and ``patch_done``."""
         first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
         if last >= len(self.sums) or not (self.sums[first] and self.sums[last]):
             return False
@@ -319,8 +318,8 @@ class Chunk:
         return self.syncing.isdisjoint(both) and self.unsynced.keys().isdisjoint(both)
 
     def patched(self, file: File, block: int, start: int, data: memoryview) -> int | None:
-        """The checksum of a block with ``data`` in it; None when its content is not in memory.
-        DamagedError."""
+        """Return the checksum of a block with ``data`` applied, or None if the block is not in
+        memory. Raises DamagedError."""
         content = self._partial_blocks.get(block)
         if content is None:
             content = self._content(file, block)
@@ -333,8 +332,10 @@ class Chunk:
     def patch_done(
         self, sequence: int, parts: list[tuple[int, int, memoryview]], sums: list[int], now_ns: int
     ) -> int:
-        """A journal record has these (block, start, bytes) for synced blocks, whose checksums are
-        ``sums`` then. Returns by how much the overlay has grown."""
+        """Apply a journaled write to synced blocks, and return the growth of the overlay.
+
+        ``parts`` are (block, start, data); ``sums`` are the new checksums of those blocks.
+        """
         self.record_appended(sequence)
         if self.dirty_mark is None:
             self.dirty_mark = sequence
@@ -347,7 +348,7 @@ class Chunk:
         return self.overlay_bytes - before
 
     def _content(self, file: File, block: int) -> bytearray | None:
-        """All of a block, with zeros behind the end. None: it must be read from disk."""
+        """Return a whole block, padded with zeros, or None if it must be read from disk."""
         if not self.sum_at(block):
             return bytearray(BLOCK_BYTES)
         start, want = self.extent(block, block + 1)
@@ -374,11 +375,11 @@ class Chunk:
             del self._partial_blocks[next(iter(self._partial_blocks))]
 
     def forget_partial_blocks(self) -> None:
-        """A planned write was not carried out, or the content has changed in another way."""
+        """Drop the cached blocks, after an abandoned write or another change of the content."""
         self._partial_blocks.clear()
 
     def write_done(self, plan: WritePlan, sequence: int, now_ns: int) -> None:
-        """The write was carried out as planned. ``sequence``: its journal record, or 0."""
+        """Record that a planned write was applied. ``sequence``: its journal record, or 0."""
         if plan.journaled is not None:
             self.record_appended(sequence)
             self.dirty_mark = self.dirty_mark if self.dirty_mark is not None else sequence
@@ -399,7 +400,7 @@ class Chunk:
         self.written_ns = now_ns
 
     def add_unsynced_block(self, block: int, found: int, end: int) -> None:
-        """Recovery found a block without a valid checksum: ``found`` is that of its content."""
+        """Add a block that recovery found without a valid checksum. ``found``: its new checksum."""
         if block >= len(self.sums):
             self.sums.extend([0] * (block + 1 - len(self.sums)))
         self.blocks += bool(found) - bool(self.sums[block])
@@ -424,7 +425,7 @@ class Chunk:
                 self.unsynced.pop(span.block, None)
 
     def _add_patch(self, block: int, patch: Patch) -> None:
-        """The last patches of the block are dropped if this one covers them."""
+        """Append a patch to the overlay, and drop the block's latest patches that it covers."""
         patches = self.overlay.setdefault(block, [])
         start, length = patch.start, len(patch.data)
         while patches and 0 <= patches[-1].start - start <= length - len(patches[-1].data):
@@ -433,7 +434,7 @@ class Chunk:
         self.overlay_bytes += length
 
     def apply_overlay(self, file: File, synced: int) -> None:
-        """Write to the file what the journal has on stable storage."""
+        """Write the patches whose journal records are durable to the file."""
         for block, patches in list(self.overlay.items()):
             while run := _first_run(patches, synced):
                 at, length = block * BLOCK_BYTES + patches[0].start, sum(map(len, run))
@@ -446,7 +447,7 @@ class Chunk:
                 del self.overlay[block]
 
     def truncate(self, offset: int, found: int) -> None:
-        """Drop the bytes from ``offset`` on. ``found`` is the new checksum of the last block."""
+        """Drop the data from ``offset`` on. ``found`` is the new checksum of the last block."""
         assert not self.overlay, "a chunk is synced before it is truncated"
         assert not self.unsynced
         del self.sums[blocks_below(offset) :]
@@ -461,8 +462,7 @@ class Chunk:
 
 
 def _first_run(patches: list[Patch], synced: int) -> list[memoryview]:
-    """The bytes of the first patches, as far as they are synced and each begins where the one
-    before it ends: one call writes them."""
+    """Return the data of the leading synced, contiguous patches, which one call can write."""
     run: list[memoryview] = []
     end = 0
     for patch in patches:
@@ -474,8 +474,8 @@ def _first_run(patches: list[Patch], synced: int) -> list[memoryview]:
 
 
 def _padded(content: Buffer, size: int = BLOCK_BYTES) -> bytearray:
-    """A copy with zeros behind it. This is called for most small writes, and assigning to a slice
-    of a bytearray would copy twice."""
+    """Return a zero-padded copy. Most small writes call this function, and assigning to a slice of
+    a bytearray would copy twice."""
     whole = bytearray(content)
     whole.extend(bytes(size - len(whole)))
     return whole

@@ -1,9 +1,8 @@
-"""The format of a chunk file: its header, where the bytes are, and which blocks they belong to.
-Pure.
+"""The format of a chunk file: its header, and the position of its data and blocks. Pure.
 
-The file begins with the header (identity, version, checksums). The bytes of the chunk follow at
-``DATA_START``, each at its own offset; bytes that were never written are holes. The format is
-specified in ``docs/formats.md``.
+The file begins with the header (identity, version, checksums). The data follows at ``DATA_START``,
+each byte at its own offset; ranges that were never written are holes. The format is specified in
+``docs/formats.md``.
 """
 
 import struct
@@ -28,7 +27,7 @@ _HEADER = struct.Struct("<8s5Q2IQ")
 HEADER_MAX_BYTES = _HEADER.size + 8 * BLOCKS_PER_CHUNK
 assert HEADER_MAX_BYTES <= DATA_START
 HEADER_OFFSET = -DATA_START
-"""Where the header is, counted from the first byte of the chunk: for reports of damage."""
+"""The offset of the header relative to the chunk's data, for damage reports."""
 
 _CLEAN = 1
 _SUSPECT = 2
@@ -45,7 +44,7 @@ def chunk_path(handle: int) -> str:
 
 
 def handle_of(name: str) -> ChunkHandle | None:
-    """The handle in a file name; None when it is not the name of a chunk file."""
+    """Return the handle in a file name, or None if the name is not that of a chunk file."""
     try:
         handle = int(name, 16)
     except ValueError:
@@ -66,7 +65,7 @@ class Span(NamedTuple):
 
 
 def spans(offset: int, length: int) -> Iterator[Span]:
-    """The part of each block that a range of bytes covers."""
+    """Yield the part of each block that a byte range covers."""
     end = offset + length
     for block in range(offset // BLOCK_BYTES, blocks_below(end)):
         base = block * BLOCK_BYTES
@@ -74,7 +73,7 @@ def spans(offset: int, length: int) -> Iterator[Span]:
 
 
 def digest_of(sums: "array[int]") -> int:
-    """One checksum for the content of a chunk, made from its block checksums."""
+    """Return one checksum of a chunk's content, computed from its block checksums."""
     return checksum(sums.tobytes().rstrip(b"\0"))
 
 
@@ -86,11 +85,10 @@ def is_zero(content: Buffer) -> bool:
 class Header(NamedTuple):
     """The header of a chunk file.
 
-    It describes the chunk at the moment when journal record ``sequence`` was appended, and has the
-    checksums of synced blocks only. All records up to ``floor`` were in the file and on stable
-    storage. ``clean``: no block was unsynced. ``suspect``: the machine crashed while some were, and
-    no new version was granted since. ``lost``: the newest earlier version at which that happened,
-    0: none.
+    It describes the chunk as of journal record ``sequence``, and has the checksums of synced blocks
+    only. All records up to ``floor`` were applied to the file and durable. ``clean``: no block was
+    unsynced. ``suspect``: the machine crashed while blocks were unsynced, and no new version has
+    been granted since. ``lost``: the newest earlier version with such a crash, or 0.
     """
 
     handle: ChunkHandle
@@ -100,10 +98,10 @@ class Header(NamedTuple):
     lost: int
     clean: bool
     suspect: bool
-    sums: "array[int]"  # by block; 0: none, it reads as zeros
+    sums: "array[int]"  # by block; 0 marks a hole
 
     def pack(self) -> bytes:
-        """The header as bytes."""
+        """Encode the header."""
         flags = self.clean * _CLEAN | self.suspect * _SUSPECT
         fields = (_MAGIC, self.handle, self.version, self.sequence, self.floor, self.lost)
         table = struct.pack(f"<{len(self.sums)}Q", *self.sums)
@@ -112,7 +110,7 @@ class Header(NamedTuple):
 
 
 def unpack_header(data: Buffer) -> Header | None:
-    """The header at the beginning of ``data``; None when it is not valid."""
+    """Decode the header at the beginning of ``data``. Return None if it is invalid."""
     if len(data) < _HEADER.size:
         return None
     magic, handle, version, sequence, floor, lost, flags, count, seal = _HEADER.unpack_from(data)

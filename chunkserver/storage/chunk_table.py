@@ -1,8 +1,7 @@
-"""The chunks of a server: an index of all, the state of active ones, and a bounded set of open
-files.
+"""The chunks of a store: an index of all, the state of the active ones, and their open files.
 
-An active chunk may be evicted, and its file closed, when the file is complete. A chunk with records
-in the journal stays active until its next checkpoint.
+An active chunk may be evicted, and its file closed, once the file is up to date. A chunk with
+records in the journal stays active until its next checkpoint.
 """
 
 from collections import OrderedDict
@@ -20,26 +19,26 @@ from .chunk_format import HEADER_MAX_BYTES, Header, chunk_path, unpack_header
 FILES_MAX = 256
 ACTIVE_CHUNKS_MAX = 512
 EVICTION_CANDIDATES = 8
-"""How many are examined at most when one is to be evicted, so that it is quick if none can be."""
+"""The most candidates that one eviction examines, which bounds its cost if none is evictable."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """What the index has of every chunk."""
+    """The index entry of a chunk."""
 
     version: ChunkVersion
     suspect: bool
     lost: int
-    """As in the header; for a suspect chunk its own version."""
+    """Like ``Header.lost``, but the current version if the chunk is suspect."""
     stored_bytes: int
 
 
 class OpenFiles:
-    """The open chunk files. When there are too many, those that nobody needs are closed.
+    """The open chunk files. Unused files are closed when too many are open.
 
-    A file with unsynced bytes stays open: only a process that has the file open is certain to learn
-    that the kernel could not write some of them (Linux, Documentation/filesystems/vfs.rst,
-    "Handling errors during writeback"). ``is_settled`` tells whether everything of a chunk is on
-    stable storage. With more than ``count_max`` files the process may run out of descriptors.
+    A file with unsynced data stays open, because only a process that has the file open is certain
+    to learn of a write-back error (Linux, Documentation/filesystems/vfs.rst, "Handling errors
+    during writeback"). ``is_settled`` returns whether a chunk is entirely on stable storage. With
+    more than ``count_max`` files, the process may run out of descriptors.
     """
 
     def __init__(
@@ -67,7 +66,8 @@ class OpenFiles:
         return not self._disk.exists(chunk_path(handle))
 
     def get(self, handle: ChunkHandle, *, create: bool = False) -> File:
-        """The file of a chunk, valid until the next await. NO_ENTRY when it does not exist."""
+        """Return the file of a chunk, valid until the next await. Raises NO_ENTRY if it is
+        missing."""
         file = self._files.get(handle)
         if file is None:
             self.close_some(EVICTION_CANDIDATES)
@@ -79,7 +79,7 @@ class OpenFiles:
 
     @contextmanager
     def using(self, handle: ChunkHandle, *, create: bool = False) -> Iterator[File]:
-        """The file of a chunk, valid until the end of the block."""
+        """Yield the file of a chunk, which stays open for the duration of the context."""
         self._used[handle] = self._used.get(handle, 0) + 1
         try:
             yield self.get(handle, create=create)
@@ -100,8 +100,8 @@ class OpenFiles:
             self.close(handle)
 
     def close_some(self, looked_at: int) -> None:
-        """While too many are open, examine up to ``looked_at`` of the least recently used files,
-        and close those that nobody needs."""
+        """While too many files are open, examine up to ``looked_at`` of the least recently used,
+        and close those that are unused and synced."""
         for _ in range(looked_at):
             if len(self._files) < FILES_MAX:
                 return
@@ -112,7 +112,7 @@ class OpenFiles:
 
 
 class ChunkTable:
-    """All chunks of a server."""
+    """All chunks of one store."""
 
     def __init__(self, disk: Disk, files_max: int) -> None:
         self.files = OpenFiles(disk, self._is_settled, files_max)
@@ -125,7 +125,7 @@ class ChunkTable:
     # --- the index -----------------------------------------------------------------------------
 
     def entry(self, handle: int) -> Entry | None:
-        """The index entry of a chunk; None when there is no such chunk."""
+        """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.index.get(handle)
 
     def add(self, handle: ChunkHandle, entry: Entry) -> None:
@@ -149,7 +149,7 @@ class ChunkTable:
         self.add(chunk.handle, entry)
 
     def remove(self, handle: ChunkHandle) -> None:
-        """The chunk was deleted: remove its entry and its state, and close its file."""
+        """Remove the entry and the state of a deleted chunk, and close its file."""
         self.stored_bytes -= self.index.pop(handle).stored_bytes
         self._active.pop(handle, None)
         self.files.close(handle)
@@ -157,12 +157,12 @@ class ChunkTable:
     # --- active chunks -------------------------------------------------------------------------
 
     def active_chunks(self) -> list[Chunk]:
-        """All chunks that are not idle, and some that are."""
+        """Return the chunks whose state is in memory, which include all that are not idle."""
         return list(self._active.values())
 
     def activate(self, chunk: Chunk) -> None:
         """Add the state of a chunk."""
-        # Evict before the new chunk is there: when all others are busy, it would be evicted itself.
+        # Evict first: if all other chunks are busy, the new chunk itself would be evicted.
         if len(self._active) >= ACTIVE_CHUNKS_MAX:
             self._evict_some()
         self._active[chunk.handle] = chunk
@@ -176,10 +176,9 @@ class ChunkTable:
         return chunk
 
     async def load(self, handle: int) -> Chunk:
-        """The state of a chunk, read from its file when it is not active.
+        """Return the state of a chunk, reading it from the file if the chunk is not active.
 
-        NO_CHUNK; CORRUPT when the header was damaged, or the file deleted, since the start of the
-        server.
+        Raises NO_CHUNK, or CORRUPT if the header was damaged or the file deleted since startup.
         """
         chunk = self.get(handle)
         if chunk is not None:

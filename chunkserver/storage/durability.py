@@ -1,10 +1,9 @@
-"""Bringing chunks to stable storage: sync, checkpoint, and the task that does both in time.
+"""Makes chunks durable: syncs, checkpoints, and the background task that schedules both.
 
-A *sync* makes written bytes durable: a few bytes by a record in the journal, many by a sync of the
-chunk file. A *checkpoint* writes the header of the chunk file, after which the journal records of
-the chunk are not needed any more. The header goes into the journal first, because a crash may tear
-it while it is written in place. Then it is written in place, and one sync makes header and bytes
-durable.
+A *sync* makes written data durable: a small amount through a journal record, a large amount through
+a sync of the chunk file. A *checkpoint* writes the header of the chunk file, which makes the
+chunk's journal records obsolete. The header is journaled first, because a crash could tear it while
+it is written in place. It is then written in place, and one sync makes header and data durable.
 """
 
 import logging
@@ -31,8 +30,8 @@ log = logging.getLogger(__name__)
 
 FLUSH_S = 5.0
 APPLY_AFTER_S = 0.5
-"""Bytes wait so long in the overlay. Many are written at less cost each, and a page that is synced
-again and again, as in the log of a database, is written once."""
+"""How long data stays in the overlay. Batching makes each write cheaper, and a page that is synced
+repeatedly, as in a database log, is written only once."""
 JOURNAL_SYNC_MAX_BYTES = BLOCK_BYTES
 JOURNAL_TARGET_BYTES = 128 * MIB
 JOURNAL_MAX_BYTES = 256 * MIB
@@ -45,7 +44,7 @@ Work = Callable[[Chunk], Awaitable[None]]
 
 
 class Checkpointer:
-    """Moves written bytes to stable storage. ``on_damage``: a chunk file cannot be synced."""
+    """Makes written data durable. ``on_damage`` is called if a chunk file cannot be synced."""
 
     def __init__(
         self,
@@ -69,7 +68,7 @@ class Checkpointer:
         self._with_overlay: dict[int, Chunk] = {}
         self._overlay_begun = Doorbell()
         self._is_timed = False
-        """Whether the overlay is applied within APPLY_AFTER_S."""
+        """Whether a timer is running that applies the overlay within APPLY_AFTER_S."""
         self._wake = trio.Event()
         self._progress = trio.Event()
         self._warned: set[int] = set()
@@ -77,7 +76,7 @@ class Checkpointer:
     # --- the overlay ---------------------------------------------------------------------------
 
     def overlay_grew(self, chunk: Chunk, count: int) -> None:
-        """``count`` more bytes of a chunk wait until the journal is synced."""
+        """Account for ``count`` more bytes in the overlay of a chunk."""
         self._with_overlay[chunk.handle] = chunk
         if not self._is_timed:
             self._is_timed = True
@@ -97,7 +96,7 @@ class Checkpointer:
         )
 
     async def wait_not_overloaded(self) -> None:
-        """Return as soon as the disk keeps up."""
+        """Wait until the disk keeps up with the writers."""
         while self.is_overloaded():
             self.journal.check_usable()
             self._wake.set()
@@ -105,7 +104,7 @@ class Checkpointer:
             await self._progress.wait()
 
     def abort(self, error: TideError) -> None:
-        """The disk has failed: all who wait for it get the error."""
+        """Fail all waiting tasks with the error of a failed disk."""
         self.journal.abort(error)
         self.jobs.abort(error)
         self._signal_progress()
@@ -118,7 +117,7 @@ class Checkpointer:
             await self.apply_synced()
 
     async def apply_synced(self) -> None:
-        """Write to the chunk files what the journal has on stable storage."""
+        """Write the overlay data whose journal records are durable to the chunk files."""
         turn = 0
         for handle, chunk in list(self._with_overlay.items()):
             turn += self._apply(chunk)
@@ -134,7 +133,8 @@ class Checkpointer:
         self._progress = trio.Event()
 
     def _apply(self, chunk: Chunk) -> int:
-        """Write what can be written; on a full disk the rest stays in the overlay."""
+        """Apply the synced overlay of a chunk, and return the number of bytes written. On a full
+        disk the rest stays in the overlay."""
         if chunk.deleted or not chunk.overlay:
             return 0
         before = chunk.overlay_bytes
@@ -147,7 +147,7 @@ class Checkpointer:
         return count
 
     def discard(self, chunk: Chunk) -> None:
-        """The chunk was deleted or replaced: drop what waits to be written to it."""
+        """Drop the pending writes of a chunk that was deleted or replaced."""
         self.overlay_bytes -= chunk.overlay_bytes
         self._with_overlay.pop(chunk.handle, None)
         self._warned.discard(chunk.handle)
@@ -158,14 +158,14 @@ class Checkpointer:
     # --- sync ----------------------------------------------------------------------------------
 
     async def sync(self, chunk: Chunk) -> None:
-        """Return when everything that was written to the chunk before is on stable storage."""
+        """Wait until all earlier writes to the chunk are on stable storage."""
         if self.sync_by_journal(chunk) is None:
             await self.jobs.run(partial(self._sync_by_file, chunk))
         await self.journal.wait_synced(chunk.newest_record)
 
     def sync_by_journal(self, chunk: Chunk) -> int | None:
-        """The journal record with which everything that was written to the chunk before is on
-        stable storage; None: its file must be synced."""
+        """Return the journal record whose sync makes all earlier writes to the chunk durable, or
+        None if the chunk file must be synced."""
         _check(chunk)
         if (chunk.unsynced and not self._by_journal(chunk)) or chunk.syncing:
             return None
@@ -179,7 +179,8 @@ class Checkpointer:
                     await self._sync_unsynced(chunk)
 
     def _by_journal(self, chunk: Chunk) -> bool:
-        """Append the unsynced bytes to the journal, if few and in memory; whether it did."""
+        """Journal the unsynced data if it is small and in memory. Return whether it was
+        journaled."""
         if sum(chunk.unsynced.values()) > JOURNAL_SYNC_MAX_BYTES:
             return False
         file = self._table.files.get(chunk.handle)
@@ -219,7 +220,8 @@ class Checkpointer:
             raise
 
     async def drain(self, chunk: Chunk) -> None:
-        """Write the whole overlay to the file, with the lock held and no writers. NO_SPACE."""
+        """Write the whole overlay to the file. Requires the lock and no writers. Raises
+        NO_SPACE."""
         if chunk.unsynced:
             await self._sync_unsynced(chunk)
         await self.journal.wait_synced(chunk.newest_record)
@@ -230,9 +232,9 @@ class Checkpointer:
     async def finish_truncate(self, chunk: Chunk) -> None:
         """Truncate the file of a truncated chunk, with the lock held.
 
-        The header that is written next keeps recovery from truncating the file again when there are
-        new bytes behind the cut. Nobody may write before the header is there, even if this fails
-        for lack of space.
+        The header that is written next stops recovery from truncating the file again once there is
+        new data beyond the truncation point. Writes stay blocked until that header is stored, even
+        if storing it fails for lack of space.
         """
         await self.journal.wait_synced(chunk.newest_record)
         with self._table.files.using(chunk.handle) as file:
@@ -245,7 +247,7 @@ class Checkpointer:
     # --- checkpoint ----------------------------------------------------------------------------
 
     async def checkpoint(self, chunk: Chunk) -> None:
-        """Make the chunk file complete, so that its journal records are not needed any more."""
+        """Bring the chunk file up to date, which makes its journal records obsolete."""
         async with chunk.lock:
             if chunk.deleted or chunk.idle:
                 return
@@ -258,7 +260,7 @@ class Checkpointer:
             await self.write_header(chunk)
 
     async def write_header(self, chunk: Chunk) -> None:
-        """Write the header: the second half of a checkpoint. With the lock held."""
+        """Write the header, which is the second half of a checkpoint. Requires the lock."""
         sequence = self.journal.next_sequence
         header = chunk.header(sequence)
         packed = header.pack()
@@ -270,7 +272,7 @@ class Checkpointer:
         with self._table.files.using(chunk.handle) as file:
             self._apply(chunk)
             if any(patches[0].sequence < sequence for patches in chunk.overlay.values()):
-                return  # no space for them in the file: their records are still needed
+                return  # the patches did not fit in the file, so their records are still needed
             file.write(0, [packed])
             await self.sync_file(chunk)
         chunk.metadata_unsynced = False
@@ -296,7 +298,7 @@ class Checkpointer:
     async def flush(self, idle_ns: int) -> None:
         """Sync all unsynced chunks, and write checkpoints where they are due.
 
-        A checkpoint is due when nobody wrote to a chunk for ``idle_ns``. It is also due for the
+        A checkpoint is due for a chunk that was not written for ``idle_ns``. It is also due for the
         chunks with the oldest records when the journal is long or many files are open.
         """
         now_ns = self._clock.monotonic_ns()
@@ -349,7 +351,7 @@ class Checkpointer:
         await self._trim()
 
     async def trim(self) -> None:
-        """Remove the journal segments that are not needed any more."""
+        """Remove the obsolete journal segments."""
         if self.journal.trimmable(self._first_needed()):
             await self._trim()
 

@@ -1,4 +1,4 @@
-"""Opening the data directory: format an empty one, refuse one that belongs to something else."""
+"""Opens a data directory: formats an empty one, and refuses one with foreign content."""
 
 from collections.abc import Sequence
 
@@ -13,10 +13,10 @@ from .store import Settings, make_directories
 async def open_directory(
     disk: Disk, identity: Identity, settings: Settings, directory: str
 ) -> None:
-    """Format an empty directory, or check that it belongs to this server. ``directory``: its name
-    in messages.
+    """Format an empty directory, or check that it belongs to this server.
 
-    FOREIGN_FOLDER says what the directory is instead; CORRUPT: its identity cannot be read.
+    ``directory`` is its name in messages. Raises FOREIGN_FOLDER for a directory with other content,
+    and CORRUPT if its identity file cannot be read.
     """
     if not await is_ours(disk, identity, directory):
         check_vacant(disk, directory)
@@ -24,7 +24,8 @@ async def open_directory(
 
 
 def check_vacant(disk: Disk, directory: str) -> None:
-    """FOREIGN_FOLDER if the directory has more than an interrupted formatting leaves."""
+    """Raise FOREIGN_FOLDER if the directory holds more than the remains of an interrupted
+    format."""
     strange = strange_names(disk, (CHUNKS, INCOMING, JOURNAL))
     if disk.exists(CHUNKS):
         for below in disk.names(CHUNKS):
@@ -39,7 +40,7 @@ def check_vacant(disk: Disk, directory: str) -> None:
 async def format_directory(
     disk: Disk, identity: Identity, settings: Settings, more: Sequence[str] = ()
 ) -> None:
-    """Make an empty store in a vacant directory. ``more``: further lines of its identity file."""
+    """Create an empty store in a vacant directory. ``more``: extra lines for its identity file."""
     if disk.exists(JOURNAL):
         disk.remove(JOURNAL)  # left by an attempt that was interrupted
     await make_directories(disk, settings)

@@ -1,8 +1,7 @@
-"""The inventory: after a start, the header of each chunk file is read once.
+"""The inventory: reads the header of each chunk file once after startup.
 
-With a cold disk and many chunks that takes a while. So the server already answers requests
-meanwhile. The chunks that a request needs are read first, and the metaserver hears of the chunks as
-they are read.
+This is slow with a cold disk and many chunks, so the server answers requests meanwhile. The chunks
+that a request needs are read first, and chunks are reported to the leader as they are read.
 """
 
 import logging
@@ -24,7 +23,7 @@ READERS = 8
 
 
 class Inventory:
-    """Adds the chunks to the index. ``complete`` is set when all are there."""
+    """Adds the chunks to the index. ``complete`` is set when all chunks are indexed."""
 
     def __init__(self, disk: Disk, table: ChunkTable, checkpointer: Checkpointer) -> None:
         self.complete = trio.Event()
@@ -48,8 +47,8 @@ class Inventory:
             for _ in range(READERS):
                 nursery.start_soon(reader)
         if self._rebuilt:
-            # The headers must say what a crash may have lost before the boot id is saved: with
-            # that, the next start assumes that there was no crash.
+            # The headers must record possible losses before the boot id is saved, because the next
+            # start then assumes that there was no crash.
             await self._checkpointer.flush(idle_ns=0)
             log.info("chunks with unsynced bytes that were checked: %d", self._rebuilt)
         if crashed:
@@ -81,7 +80,7 @@ class Inventory:
                 self._rebuilt += 1
 
     async def _read_entry(self, handle: ChunkHandle) -> Entry | None:
-        """The index entry from the header; None when the chunk must be rebuilt."""
+        """Return the index entry from the header, or None if the chunk must be rebuilt."""
         file = self._disk.open(chunk_path(handle))
         try:
             header = await recovery.header_in(file, handle)

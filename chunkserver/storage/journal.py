@@ -1,10 +1,9 @@
 """The journal on disk: a write-ahead log with group commit.
 
-``append`` writes a record to the page cache, where it survives the end of the process. A write that
-is to be acknowledged after a sync waits without a task (``when_synced``). On a fast disk all such
-writes of a round (`fs/ports/rounds.py`) share one sync at its end. Otherwise one task syncs, and
-everybody who waits meanwhile shares the next sync. Segments whose records are not needed any more
-are removed.
+``append`` writes a record to the page cache, where it survives a crash of the process. A write that
+is acknowledged after a sync waits without a task (``when_synced``). On a fast disk, all such writes
+of a round (`fs/ports/rounds.py`) share one sync at its end. Otherwise one task syncs, and all
+writes that arrive meanwhile share the next sync. Obsolete segments are removed.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,11 +29,11 @@ from .journal_format import (
 from .journal_replay import JournalContents, Segment, read_journal
 
 Done = Callable[[TideError | None], None]
-"""Called once: None when it is done, otherwise the reason why it cannot be."""
+"""A completion callback. It is called once, with None on success or with the error."""
 
 
 class _OpenSegment:
-    """A segment file: the last one is appended to."""
+    """An open segment file. Records are appended to the last segment."""
 
     __slots__ = ("end", "file", "first", "zeros")
 
@@ -46,12 +45,11 @@ class _OpenSegment:
 
 
 class Journal:
-    """The journal of one chunkserver.
+    """The journal of one store.
 
-    ``last`` is the number of the newest record, ``synced`` that of the newest on stable storage.
-    ``size_bytes`` is the size of all segments. ``on_synced`` is awaited after each sync by the
-    task. After a failed sync nobody knows what is on stable storage: from then on every call raises
-    the error.
+    ``last`` is the number of the newest record, ``synced`` that of the newest durable record.
+    ``size_bytes`` is the size of all segments. The sync task awaits ``on_synced`` after each sync.
+    After a failed sync the content of the disk is unknown, so every later call raises the error.
     """
 
     def __init__(self, disk: Disk, server: int, segment_bytes: int) -> None:
@@ -75,12 +73,12 @@ class Journal:
     # --- opening -------------------------------------------------------------------------------
 
     async def create(self) -> None:
-        """Make an empty journal, on stable storage."""
+        """Create an empty journal durably."""
         self._open_segment()
         await self._sync()
 
     async def read(self) -> JournalContents:
-        """Read the journal and continue it behind its last valid record. CORRUPT."""
+        """Read the journal, and prepare to append after its last valid record. Raises CORRUPT."""
         found: list[Segment] = []
         for name in self._disk.names(JOURNAL):
             file = self._disk.open(f"{JOURNAL}/{name}")
@@ -101,9 +99,9 @@ class Journal:
         return history
 
     def _rewrite_unsynced(self, history: JournalContents, found: list[Segment]) -> None:
-        """Write again what no record declares synced.
+        """Rewrite the records that no later record declares synced.
 
-        It was read from the page cache, which may have the only copy. Pages that could not be
+        They were read from the page cache, which may have the only copy. Pages that could not be
         written are marked clean, and the next sync skips them (Rebello et al., "Can Applications
         Recover from fsync Failures?", USENIX ATC 2020).
         """
@@ -116,7 +114,7 @@ class Journal:
                 segment.file.write(start, [kept.data[start : segment.end]])
 
     async def _sync_recovered(self) -> None:
-        """Cut off what follows the last valid record, and sync the rest."""
+        """Truncate the journal after the last valid record, and sync it."""
         last = self._segments[-1]
         last.file.truncate(last.end)
         preallocate(self._disk, last.file, last.end, self._segment_bytes)
@@ -181,8 +179,8 @@ class Journal:
             await self._sync_done.park()
 
     def when_synced(self, sequence: int, done: Done) -> None:
-        """Like ``wait_synced``, without a task: ``done`` is called where the sync ends, or at once.
-        It must not raise."""
+        """Like ``wait_synced``, but without a task: call ``done`` when the sync ends, or
+        immediately if none is needed. ``done`` must not raise."""
         if self.synced >= sequence:
             done(None)
         elif self._failure is not None:
@@ -193,7 +191,7 @@ class Journal:
             self._waiting.append((sequence, done))
 
     def _sync_in_place(self) -> None:
-        """Sync if that is one call and the disk is fast; otherwise the task does it."""
+        """Sync inline if that takes one call and the disk is fast. Otherwise wake the sync task."""
         is_simple = len(self._unsynced) == 1 and not (self._is_syncing or self._directory_unsynced)
         try:
             if is_simple and self._unsynced[0].file.sync_nowait():
@@ -212,7 +210,7 @@ class Journal:
         )
 
     def abort(self, error: TideError) -> None:
-        """The disk has failed: all who wait for a sync get the error."""
+        """Fail all waiters with the error of a failed disk."""
         self._failure = error
         self._sync_ended()
 

@@ -1,13 +1,13 @@
 """The format of the journal: records and segment files. Pure.
 
-A record is a fixed head and a body, padded to 8 bytes; its checksum covers both. Each record has
-the number up to which the journal was synced when it was appended. By that number recovery tells a
-torn tail, which is cut off, from damage to synced records, which is an error. The log of the
-metaservers uses the same method (``metaserver/storage/log_scan.py``).
+A record is a fixed header and a body, padded to 8 bytes; its checksum covers both. Each record
+stores the number up to which the journal was synced when it was appended. Recovery uses that number
+to distinguish a torn tail, which is truncated, from damage to synced records, which is an error.
+The operation log uses the same method (``metaserver/storage/log_scan.py``).
 
-``owner`` is derived from the id of the server. Somebody may store the journal of another server in
-a chunk, whose bytes then are in the body of a record: by the owner they are not taken for records
-of this journal.
+``owner`` is derived from the server id. A user can store another server's journal in a file, whose
+data then appears in record bodies. ``owner`` prevents that data from being mistaken for records of
+this journal.
 """
 
 import struct
@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 
 class SegmentHead(NamedTuple):
-    """The beginning of a segment file. Records below ``dead`` are not needed any more."""
+    """The header of a segment file. Records numbered below ``dead`` are obsolete."""
 
     first: int
     dead: int
@@ -70,18 +70,18 @@ class SegmentHead(NamedTuple):
 
 
 def segment_path(first: int) -> str:
-    """The segment file whose first record has the number ``first``."""
+    """Return the path of the segment file whose first record has the number ``first``."""
     return f"{JOURNAL}/{first:016x}"
 
 
 def pack_segment_head(head: SegmentHead) -> bytes:
-    """The beginning of a segment file, SEGMENT_START bytes."""
+    """Encode the header of a segment file, padded to SEGMENT_START bytes."""
     seal = checksum(_SEGMENT.pack(_SEGMENT_MAGIC, *head, 0))
     return _SEGMENT.pack(_SEGMENT_MAGIC, *head, seal).ljust(SEGMENT_START, b"\0")
 
 
 def unpack_segment_head(data: Buffer) -> SegmentHead | None:
-    """None when it is not valid, as after a crash before the first sync of the segment."""
+    """Decode a segment header. Return None if it is invalid, as after a crash before its sync."""
     if len(data) < SEGMENT_START:
         return None
     magic, first, dead, seal = _SEGMENT.unpack_from(data)
@@ -101,7 +101,7 @@ def owner_of(server: int) -> int:
 def pack_record(
     kind: Kind, handle: int, sequence: int, synced: int, owner: int, body: Sequence[Buffer]
 ) -> list[Buffer]:
-    """The buffers of a record. Those of the body are included as they are, without a copy."""
+    """Return the buffers of a record. The buffers of the body are included without copying."""
     length = sum(map(len, body))
     head = _RECORD.pack(_RECORD_MAGIC, length, kind, 0, owner, sequence, synced, handle, 0)
     seal = _NUMBER.pack(checksum_of((head, *body)))
@@ -114,7 +114,7 @@ def record_bytes(body_bytes: int) -> int:
 
 
 def record_at(data: memoryview, start: int, owner: int) -> Record | None:
-    """The record at offset ``start``; None when there is no valid one of ``owner``."""
+    """Return the record at offset ``start``, or None if there is no valid record of ``owner``."""
     if start + _RECORD.size > len(data):
         return None
     head = _RECORD.unpack_from(data, start)
@@ -132,7 +132,7 @@ _KINDS = frozenset(Kind)
 
 
 def records_anywhere(data: memoryview, start: int, owner: int) -> Iterator[Record]:
-    """All valid records from ``start`` on, whatever is between them."""
+    """Yield all valid records from ``start`` on, skipping any invalid data between them."""
     raw = bytes(data)
     while (start := raw.find(_RECORD_MAGIC, start)) >= 0:
         record = record_at(data, start, owner)
@@ -145,9 +145,9 @@ def records_anywhere(data: memoryview, start: int, owner: int) -> Iterator[Recor
 
 
 class Write(NamedTuple):
-    """Bytes at an offset, and the new checksum of each block that they belong to.
+    """A WRITE record: data at an offset, and the new checksum of each block that it touches.
 
-    Checksum 0: not known, because other bytes of the block were not synced.
+    A checksum is 0 (unknown) if other data in the block was not synced.
     """
 
     version: int
@@ -181,10 +181,10 @@ def read_sync(body: memoryview) -> list[tuple[int, int]]:
 
 
 class Version(NamedTuple):
-    """A new version of a chunk.
+    """A VERSION record: a new version of a chunk.
 
-    With ``cut`` (otherwise -1) the chunk ends there, and ``sum`` is the checksum of its last block;
-    0: that block has none.
+    Unless ``cut`` is -1, the chunk is truncated at that offset, and ``sum`` is the checksum of its
+    last block (0 for a hole).
     """
 
     version: int

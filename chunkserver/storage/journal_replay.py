@@ -1,9 +1,8 @@
-"""Replaying the journal after a restart: which records are valid, and what they make of a chunk.
-Pure.
+"""Journal replay after a restart: finds the valid records and their effect on each chunk. Pure.
 
-Replay is physical and idempotent. All bytes are written again in the order of the journal,
-beginning at a point before which everything is known to be in the chunk file. So it does not matter
-which bytes had reached the file already, and an interrupted replay can be repeated.
+Replay is physical and idempotent. All data is rewritten in journal order, from a point before which
+everything is known to be in the chunk file. It therefore does not matter which data had already
+reached the file, and an interrupted replay can be repeated.
 """
 
 from array import array
@@ -41,8 +40,9 @@ class Segment(NamedTuple):
 class JournalContents(NamedTuple):
     """The valid records, without gaps.
 
-    The journal continues in segment ``last`` at offset ``end`` with number ``next_sequence``. What
-    follows there, and the segments ``unused``, was never synced. ``torn``: there were such bytes.
+    The journal continues in segment ``last`` at offset ``end`` with number ``next_sequence``. The
+    data after that offset, and the segments in ``unused``, were never synced. ``torn``: such data
+    exists.
     """
 
     records: list[Record]
@@ -54,7 +54,7 @@ class JournalContents(NamedTuple):
 
 
 class _ParsedSegment(NamedTuple):
-    """The valid records at the beginning of a segment; ``end`` is the offset behind them."""
+    """The valid records at the beginning of a segment. ``end`` is the offset after them."""
 
     segment: Segment
     dead: int
@@ -71,9 +71,9 @@ class _ParsedSegment(NamedTuple):
 
 
 def read_journal(segments: Sequence[Segment], owner: int) -> JournalContents:
-    """The valid records in ``segments``, which are in the order of their names.
+    """Return the valid records in ``segments``, which are sorted by name.
 
-    CORRUPT when a synced record is missing: a crash cannot cause that.
+    Raises CORRUPT if a synced record is missing, which a crash cannot cause.
     """
     parsed = [found for segment in segments if (found := _parse(segment, owner))]
     if not parsed:
@@ -114,7 +114,7 @@ def _parse(segment: Segment, owner: int) -> _ParsedSegment | None:
 
 
 def _check_never_synced(rest: list[memoryview], missing: int, last: int, owner: int) -> None:
-    """CORRUPT when a later record says that record ``missing`` was synced."""
+    """Raise CORRUPT if a later record shows that record ``missing`` was synced."""
     for data in rest:
         for record in records_anywhere(data, 0, owner):
             if record.sequence >= missing and record.synced >= missing:
@@ -125,8 +125,8 @@ def _raise_corrupt(segment: int, missing: int) -> None:
     raise TideError(
         Code.CORRUPT,
         f"{segment_path(segment)}: record {missing} is damaged or missing, though it was on"
-        " stable storage. Restore the data folder from a backup, or move it away and start with an"
-        " empty one: the cluster then copies the chunks again from their other replicas",
+        " stable storage. Restore the data directory from a backup, or move it away and start with"
+        " an empty one: the cluster then copies the chunks again from their other replicas",
     )
 
 
@@ -134,14 +134,14 @@ def _raise_corrupt(segment: int, missing: int) -> None:
 
 
 class WriteBytes(NamedTuple):
-    """Write these bytes to the chunk file."""
+    """A replay action: write data to the chunk file."""
 
     offset: int
     data: memoryview
 
 
 class Truncate(NamedTuple):
-    """Truncate the chunk file."""
+    """A replay action: truncate the chunk file."""
 
     offset: int
 
@@ -149,8 +149,8 @@ class Truncate(NamedTuple):
 class Rebuilt(NamedTuple):
     """The state of a chunk after ``actions`` were applied to its file in order.
 
-    ``unverified``: blocks that were never synced as a whole; whatever is in them is accepted.
-    ``dirty``: blocks without a checksum may hold such bytes, too.
+    ``unverified``: blocks that were never synced completely, and whose content is accepted as it
+    is. ``dirty``: blocks without a checksum may also hold such data.
     """
 
     version: ChunkVersion
@@ -174,7 +174,7 @@ class Damaged(NamedTuple):
 def rebuild(
     handle: ChunkHandle, stored: Header | None, records: Sequence[Record]
 ) -> Rebuilt | Deleted | Damaged:
-    """What the ``records`` of a chunk make of its file, which has the header ``stored``."""
+    """Compute the effect of a chunk's ``records`` on its file, whose header is ``stored``."""
     floor = stored.floor if stored else 0
     records = [record for record in records if record.sequence > floor]
     deletions = [at for at, record in enumerate(records) if record.kind is Kind.DELETE]
@@ -224,7 +224,7 @@ class _Replay:
         self._dirty = not base.clean
 
     def apply(self, record: Record) -> None:
-        # otherwise the header already includes its effect
+        # The header already includes the effect of older records.
         is_new = record.sequence > self._base.sequence
         if record.kind is Kind.WRITE:
             self._write(record, is_new)

@@ -1,8 +1,8 @@
-"""Recovery: the same steps after a clean stop, a kill and a crash of the machine.
+"""Recovery, which takes the same steps after a clean stop, a kill and a machine crash.
 
-A chunk is rebuilt when it has records in the journal, or when its header says that it may have had
-unsynced bytes. The bytes of the records are written again. Blocks without a valid checksum get a
-new one for whatever they hold. Then the chunk gets an ordinary checkpoint.
+A chunk is rebuilt if it has journal records, or if its header shows that it may have had unsynced
+data. The data of the records is rewritten. Blocks without a valid checksum get a new checksum for
+their current content. The chunk then gets an ordinary checkpoint.
 """
 
 import logging
@@ -42,7 +42,7 @@ REBUILT_AT_ONCE = 64
 
 
 class Start(NamedTuple):
-    """What a start finds."""
+    """The state that recovery finds at startup."""
 
     records: dict[int, list[Record]]  # the records of the journal by chunk
     crashed: bool  # the machine was restarted since the last run
@@ -52,7 +52,7 @@ async def load(disk: Disk, table: ChunkTable, journal: Journal) -> Start:
     """Read the journal and the names of all chunk files."""
     history = await journal.read()
     if history.torn:
-        log.info("the end of the journal was never synced, and was cut off")
+        log.info("the end of the journal was never synced, and was truncated")
     records: dict[int, list[Record]] = {}
     for record in history.records:
         if record.kind is not Kind.TRIM:
@@ -71,7 +71,7 @@ def _clear_staged(disk: Disk) -> None:
 
 
 async def _machine_crashed(disk: Disk) -> bool:
-    """Whether the machine was restarted since ``save_boot_id``; True also when that is unknown."""
+    """Whether the machine has rebooted since ``save_boot_id``. True if that is unknown."""
     if not disk.boot_id() or not disk.exists(BOOT):
         return True
     file = disk.open(BOOT)
@@ -81,7 +81,7 @@ async def _machine_crashed(disk: Disk) -> bool:
 
 
 async def save_boot_id(disk: Disk) -> None:
-    """From now on, a start with the same boot id knows that the machine did not crash."""
+    """Store the boot id, from which the next start can tell that the machine did not crash."""
     try:
         await replace_file(disk, BOOT, [disk.boot_id().encode()])
     except TideError as error:
@@ -141,7 +141,7 @@ async def _read_header(disk: Disk, handle: ChunkHandle) -> Header | None:
 
 
 async def header_in(file: File, handle: ChunkHandle) -> Header | None:
-    """The header of a chunk file; None when it is damaged or cannot be read."""
+    """Return the header of a chunk file, or None if it is damaged or unreadable."""
     header = unpack_header(await _read_beginning(file) or b"")
     return header if header is not None and header.handle == handle else None
 

@@ -1,4 +1,4 @@
-"""Reading whole chunks to find their damaged blocks: the scrub does so slowly, all the time."""
+"""Reads whole chunks to find damaged blocks. The scrub does so continuously, at a low rate."""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -40,11 +40,10 @@ async def scrub(store: Store, bytes_per_s: int) -> None:
 async def damaged_blocks(
     store: Store, handle: int, pause: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 ) -> list[int]:
-    """Read a chunk, and return the offset of each block that does not match its checksum; that of a
-    damaged header or a missing file is HEADER_OFFSET. The store reports them as well. ``pause``
-    comes before each piece.
+    """Read a chunk, and return the offsets of the blocks that do not match their checksums.
 
-    NO_CHUNK, DEVICE_ERROR.
+    A damaged header or a missing file yields HEADER_OFFSET. The store also reports the damage.
+    ``pause`` is awaited before each piece. Raises NO_CHUNK or DEVICE_ERROR.
     """
     damaged: list[int] = []
     try:
@@ -66,7 +65,7 @@ async def damaged_blocks(
 
 
 async def _read(store: Store, handle: int, offset: int, length: int) -> int | None:
-    """How many bytes there are; None: some are damaged."""
+    """Read a range, and return the number of bytes read, or None if a block is damaged."""
     try:
         return len(await store.read(handle, offset, length))
     except TideError as error:

@@ -1,4 +1,4 @@
-"""A staged chunk: a copy or clone in a file of its own, until it is complete."""
+"""A staged chunk: a copy or clone that is written to a separate file until it is complete."""
 
 from array import array
 from collections.abc import Callable
@@ -47,14 +47,14 @@ class StagedChunk:
         self._length = 0
         self._committing = False
         self.lost = 0
-        """The newest version at which a crash may have lost bytes of the source."""
+        """The newest version at which a crash may have lost data of the source."""
         self.suspect = False
         """Whether the replica is to be reported as not clean."""
         self.on_end: Callable[[], None] | None = None
-        """Called once, when the copy is committed or given up."""
+        """Called once, when the copy is committed or abandoned."""
 
     def add(self, data: memoryview) -> None:
-        """Append bytes. All pieces but the last consist of whole blocks. NO_SPACE."""
+        """Append data. All pieces except the last consist of whole blocks. Raises NO_SPACE."""
         assert self._length % BLOCK_BYTES == 0, "only the last piece may end within a block"
         self._check_space(len(data))
         for start in range(0, len(data), BLOCK_BYTES):
@@ -67,8 +67,8 @@ class StagedChunk:
         self._length += len(data)
 
     def resize(self, length: int, sums: "array[int]") -> list[int]:
-        """The source has other content by now, of this length and with these checksums: the blocks
-        to ``replace``."""
+        """Adopt the source's current ``length``, and return the blocks that differ from its
+        checksums ``sums``. The caller must ``replace`` those blocks."""
         self._length = length
         if self._file.size() > DATA_START + length:
             self._file.truncate(DATA_START + length)
@@ -79,14 +79,14 @@ class StagedChunk:
         return [block for block, wants in enumerate(wanted) if self._sums[block] != wants]
 
     def replace(self, block: int, data: memoryview) -> None:
-        """Put other bytes into a block."""
+        """Replace the data of a block."""
         is_hole = is_zero(data)
         if self._sums[block] or not is_hole:  # a later write into a hole expects zeros in the file
             self._file.write(DATA_START + block * BLOCK_BYTES, [data])
         self._sums[block] = 0 if is_hole else block_sum(data)
 
     async def sync(self) -> None:
-        """Put what was added on stable storage, so that ``commit`` has less to do."""
+        """Sync the data that was added so far, so that ``commit`` has less to do."""
         await self._file.sync()
 
     def digest(self) -> int:
@@ -94,8 +94,8 @@ class StagedChunk:
         return digest_of(self._sums)
 
     async def commit(self, version: ChunkVersion | None = None) -> None:
-        """Make the complete copy a chunk of this server, durably, in place of an older replica.
-        ``version``: if it is not the one with which it was begun."""
+        """Install the complete copy durably as this server's replica, replacing any older replica.
+        ``version`` overrides the version with which the copy was begun."""
         self._version = self._version if version is None else version
         self._committing = True
         await self._checkpointer.jobs.run(self._commit_or_remove)
@@ -131,7 +131,7 @@ class StagedChunk:
                 del self._checkpointer.pinned[self._handle]
 
     async def _older(self) -> Chunk | None:
-        """The replica that is there."""
+        """Return the existing replica that the commit replaces, if any."""
         entry = self._table.entry(self._handle)
         if entry is None:
             return None
@@ -140,12 +140,13 @@ class StagedChunk:
         except TideError as error:
             if error.code is not Code.CORRUPT:
                 raise
-        # Its header is damaged. No journal record needs it: the state would be in memory.
+        # The header is damaged. The chunk has no journal records, or its state would be in memory.
         self._table.remove(self._handle)
         return None
 
     async def _put_in_place(self) -> None:
-        """Write the header and rename the file. It has no journal records after ``floor``."""
+        """Write the header and rename the file. The chunk has no journal records after
+        ``floor``."""
         floor = self._checkpointer.journal.last
         header = Header(
             self._handle,
@@ -160,7 +161,8 @@ class StagedChunk:
         self._file.write(0, [header.pack()])
         await self._file.sync()
         self._file.close()
-        if self._handle in self._checkpointer.removing:  # the removal would remove the new file
+        # the pending removal would delete the new file
+        if self._handle in self._checkpointer.removing:
             raise TideError(Code.BUSY, f"chunk {self._handle:016x} is being removed", delay_ms=100)
         self._disk.rename(self._path, chunk_path(self._handle))
         await self._disk.sync_directory(chunk_directory(self._handle))

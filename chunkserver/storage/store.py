@@ -1,9 +1,9 @@
-"""The store: all chunks of a server, with the operations on them.
+"""The store: all chunks on one disk, and the operations on them.
 
-- A kill of the process loses no bytes that were written.
-- A crash of the machine loses no bytes that were synced. Unsynced bytes may be old, new or torn;
-  the chunk is then reported as not clean.
-- Bytes are checked on every read; damaged ones are never returned.
+- A kill of the process loses no written data.
+- A machine crash loses no synced data. Unsynced data may be old, new or torn; the chunk is then
+  reported as not clean.
+- Every read verifies checksums, and damaged data is never returned.
 - A write that does not fit on the disk changes nothing.
 
 Start ``run`` first; the other methods may be used as soon as it has called ``started``.
@@ -58,8 +58,8 @@ log = logging.getLogger(__name__)
 SEGMENT_BYTES = 16 * MIB
 OPEN_FILES_MAX = 1 << 16
 INVENTORY_WAIT_S = 1.0
-"""How long a start waits for the inventory. Usually it is complete by then; otherwise it continues
-while the server answers requests."""
+"""How long startup waits for the inventory. An incomplete inventory continues while the server
+answers requests."""
 DELETIONS_PER_TURN = 100
 REMOVALS_PER_CALL = 16
 """How many files of deleted chunks are removed in one call. A hard disk may need tens of
@@ -67,26 +67,26 @@ milliseconds for a large file that was not used recently."""
 LOW_SPACE_BYTES = 256 * MIB
 """With less free space, blocks are allocated before a write, so that it cannot fail halfway."""
 LOOK_EVERY_NS = 100 * 10**6
-"""How long the free space is remembered while there is plenty: asking costs two system calls a
-write."""
+"""How long the free space is cached while it is plentiful. A query costs two system calls, which
+every write would otherwise pay."""
 
 
 REMOVAL_WAIT_S = 2.0
-"""How long a deletion, which is durable by then, waits until the files are removed."""
+"""How long a deletion, once durable, waits for the removal of the files."""
 
 RunBlocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a function that may block for long, while other tasks continue."""
 
 
 async def run_inline(work: Callable[[], None]) -> None:
-    """Call it here, then let other tasks run."""
+    """Call ``work`` in this thread, then let other tasks run."""
     work()
     await trio.lowlevel.checkpoint()
 
 
 class Settings(NamedTuple):
-    """``capacity_bytes``: use no more than this of the disk. ``files_max``: how many chunk files
-    may be open because they have unsynced bytes."""
+    """The settings of a store. ``capacity_bytes``: the most disk space to use. ``files_max``: how
+    many chunk files may stay open because they have unsynced data."""
 
     server: int
     capacity_bytes: int | None = None
@@ -95,7 +95,7 @@ class Settings(NamedTuple):
 
 
 async def make_directories(disk: Disk, settings: Settings) -> None:
-    """Make an empty store, on stable storage."""
+    """Create an empty store durably."""
     for number in range(DIRECTORIES):
         disk.make_directory(chunk_directory(number))
     for directory in (INCOMING, JOURNAL):
@@ -108,7 +108,7 @@ async def make_directories(disk: Disk, settings: Settings) -> None:
 
 
 class Store:
-    """The chunks of one chunkserver. ``on_damage`` is called for each damaged block."""
+    """The chunks on one disk. ``on_damage`` is called for each damaged block."""
 
     def __init__(
         self,
@@ -132,12 +132,12 @@ class Store:
         self._stopping = trio.Event()
         self._looked_ns = 0
         self._space_bytes = 0
-        """The free space as it was ``_looked_ns``, without what was written since."""
+        """The free space at time ``_looked_ns``, minus the data written since."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Recover, then run until ``stop``. Cancellation has the effect of a kill.
 
-        CORRUPT: the journal is damaged. DEVICE_ERROR: it cannot be synced.
+        Raises CORRUPT if the journal is damaged, and DEVICE_ERROR if it cannot be synced.
         """
         try:
             found = await recovery.load(self._disk, self.table, self.journal)
@@ -154,37 +154,38 @@ class Store:
                 await self.checkpointer.checkpoint_all()
                 nursery.cancel_scope.cancel()
         finally:
-            self.checkpointer.jobs.abort(TideError(Code.UNAVAILABLE, "the store has ended"))
+            self.checkpointer.jobs.abort(TideError(Code.UNAVAILABLE, "the store has stopped"))
             self.journal.close()
             self.table.files.close_all()
 
     def stop(self) -> None:
-        """Have ``run`` write everything to stable storage and return."""
+        """Make ``run`` write everything to stable storage and return."""
         self._stopping.set()
 
     def abort(self, error: TideError) -> None:
-        """The disk has failed: all who wait for it get the error. ``run`` must be cancelled."""
+        """Fail all waiters with the error of a failed disk. The caller must cancel ``run``."""
         self.checkpointer.abort(error)
         self.inventory.complete.set()
 
     # --- the index -----------------------------------------------------------------------------
 
     def entry(self, handle: int) -> Entry | None:
-        """The index entry of a chunk; None when there is no such chunk."""
+        """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.table.index.get(handle)
 
     def version(self, handle: int) -> ChunkVersion | None:
-        """The version of a chunk; None when there is no such chunk."""
+        """Return the version of a chunk, or None if the chunk does not exist."""
         entry = self.table.index.get(handle)
         return None if entry is None else entry.version
 
     def lost(self, handle: int) -> int:
-        """The newest version at which a crash may have lost bytes of a chunk, 0: none."""
+        """Return the newest version at which a crash may have lost data of a chunk, or 0."""
         entry = self.table.entry(handle)
         return 0 if entry is None else entry.lost
 
     def reports(self, handles: Iterable[int] | None = None) -> list[ChunkReport]:
-        """Reports for the metaserver about all chunks, or about those of ``handles`` that exist."""
+        """Return reports for the leader on all chunks, or on the existing ones among
+        ``handles``."""
         index = self.table.index
         known = map(ChunkHandle, sorted(index if handles is None else handles))
         return [
@@ -194,7 +195,7 @@ class Store:
         ]
 
     def space(self) -> DiskSpace:
-        """The total space, and how much may still be written."""
+        """Return the total space, and the space that is still writable."""
         space = self._disk.space()
         total_bytes, free_bytes = space.total_bytes, max(space.spare_bytes, 0)
         capacity_bytes = self._settings.capacity_bytes
@@ -205,7 +206,7 @@ class Store:
         return DiskSpace(total_bytes, free_bytes)
 
     def check_space(self, length: int) -> bool:
-        """NO_SPACE when ``length`` bytes do not fit; otherwise whether little space is left."""
+        """Raise NO_SPACE if ``length`` bytes do not fit. Otherwise return whether space is low."""
         now_ns = self._clock.monotonic_ns()
         self._space_bytes -= length
         if self._space_bytes > 2 * LOW_SPACE_BYTES and now_ns - self._looked_ns < LOOK_EVERY_NS:
@@ -238,12 +239,13 @@ class Store:
         self.table.activate(chunk)
 
     def write_nowait(self, handle: int, version: int, offset: int, data: memoryview) -> int | None:
-        """Write at exactly this version, to the page cache; ``data`` must not change afterwards.
+        """Write to the page cache, at exactly this version. ``data`` must not change afterwards.
 
-        Returns the journal record that must be synced before the write is acknowledged (0: none).
-        None: nothing was written, because a block must first be read from disk: call ``preload``.
-        NO_CHUNK; STALE_VERSION; NO_SPACE; BAD_CHECKSUM when a block that is written partly is
-        damaged; DEVICE_ERROR.
+        Returns the journal record that must be synced before the write is acknowledged, or 0.
+        Returns None, without writing, if a block must first be read from disk with ``preload``.
+
+        Raises NO_CHUNK, STALE_VERSION, NO_SPACE, DEVICE_ERROR, or BAD_CHECKSUM if a partially
+        written block is damaged.
         """
         chunk = self.table.get(handle)
         if chunk is None:
@@ -272,8 +274,8 @@ class Store:
         return needed if needed > self.journal.synced else 0
 
     def _patch(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
-        """Write less than a block to synced blocks, as databases do. False: one must be read
-        first."""
+        """Write less than a block to synced blocks, as databases do. Return False if a block must
+        be read first."""
         file = self.table.files.get(chunk.handle)
         block, start = divmod(offset, BLOCK_BYTES)
         space = BLOCK_BYTES - start
@@ -298,7 +300,7 @@ class Store:
         return True
 
     def _write_as_planned(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
-        """Any other write. False: a block must be read first."""
+        """Write by the general path. Return False if a block must be read first."""
         file = self.table.files.get(chunk.handle)
         plan = chunk.plan_write(file, offset, data, self.journal.synced)
         if plan is None:
@@ -319,7 +321,7 @@ class Store:
                 file = self.table.files.get(chunk.handle)
                 file.write(DATA_START + start, [plan.part(start, stop)])
         except TideError as error:
-            # Some bytes may be in the file, whose checksums do not include them.
+            # The file may now contain data that its checksums do not cover.
             chunk.failure = error
             self._on_damage(DamagedError(chunk.handle, chunk.version, start))
             raise
@@ -348,9 +350,9 @@ class Store:
     # --- reading -------------------------------------------------------------------------------
 
     def read_nowait(self, handle: int, offset: int, length: int) -> Buffer | None:
-        """Read bytes and check them. Fewer bytes: the chunk ends there. None: use ``read``.
+        """Read and verify data. A short result marks the end of the chunk.
 
-        NO_CHUNK, BAD_CHECKSUM.
+        Returns None if ``read`` must be used instead. Raises NO_CHUNK or BAD_CHECKSUM.
         """
         chunk = self.table.get(handle)
         if chunk is None:
@@ -372,13 +374,13 @@ class Store:
                 raise
 
     async def check_header(self, handle: int) -> None:
-        """Read the header of a chunk file again. BAD_CHECKSUM: it is damaged, or the file is
-        missing, which matters at the next start."""
+        """Reread the header of a chunk file, which the next start depends on. Raises BAD_CHECKSUM
+        if the header is damaged or the file is missing."""
         entry = self.table.entry(handle)
         try:
             with await self.table.load(handle) as chunk:
                 async with chunk.lock:
-                    # Later records have what is newer, and the next checkpoint replaces the header.
+                    # Journal records supersede the header, and the next checkpoint replaces it.
                     is_good = not self.table.files.is_missing(chunk.handle) and (
                         bool(chunk.oldest_record) or await self._has_header(chunk.handle)
                     )
@@ -404,8 +406,8 @@ class Store:
     # --- durability ----------------------------------------------------------------------------
 
     def sync_nowait(self, handle: int, since: int = 0) -> int | None:
-        """Like ``sync``, as far as this is possible without waiting: the journal record that must
-        be synced. None: call ``sync``."""
+        """The non-blocking part of ``sync``. Return the journal record that must be synced, or None
+        if ``sync`` must be called instead."""
         chunk = self.table.get(handle)
         if chunk is None:
             return None
@@ -418,10 +420,9 @@ class Store:
             raise
 
     async def sync(self, handle: int, since: int = 0) -> None:
-        """Return when everything that was written to the chunk before is on stable storage.
+        """Wait until all earlier writes to the chunk are on stable storage.
 
-        OUT_OF_ORDER when a crash may have lost bytes that were written at version ``since`` or
-        later.
+        Raises OUT_OF_ORDER if a crash may have lost data written at version ``since`` or later.
         """
         with await self.table.load(handle) as chunk:
             chunk.check_not_lost(since)
@@ -432,9 +433,9 @@ class Store:
                 raise
 
     async def set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
-        """Store a new version, durably. With ``cut`` (otherwise -1) the chunk is truncated there.
+        """Store a new version durably, and truncate the chunk at ``cut`` unless that is -1.
 
-        Nothing happens when it has that version already. NO_CHUNK, STALE_VERSION.
+        Does nothing if the chunk already has that version. Raises NO_CHUNK or STALE_VERSION.
         """
         await self.checkpointer.jobs.run(
             partial(self._set_version, handle, version_min, version, cut)
@@ -509,7 +510,7 @@ class Store:
                     deleted.append(handle)
                 if number % DELETIONS_PER_TURN == 0:
                     await trio.lowlevel.checkpoint()
-        except TideError:  # on a full disk these make room for the records of the others
+        except TideError:  # on a full disk, the deletions so far free space for further records
             await self._finish_deletion(deleted)
             raise
         await self._finish_deletion(deleted)
@@ -570,7 +571,7 @@ class Store:
     def stage(
         self, handle: ChunkHandle, version: ChunkVersion, space_bytes: int = 0
     ) -> StagedChunk:
-        """A chunk that is being copied to this server. It exists when it is committed. NO_SPACE
+        """Begin a copy to this store. The chunk exists once the copy is committed. Raises NO_SPACE
         unless ``space_bytes`` are free."""
         self.check_space(space_bytes)
         return StagedChunk(
@@ -579,7 +580,7 @@ class Store:
 
 
 def stale_version(handle: int, version: int, wanted: str) -> TideError:
-    """The error for a request with another version than the chunk has here."""
+    """Build the error for a request whose version differs from that of the local replica."""
     return TideError(
         Code.STALE_VERSION,
         f"chunk {handle:016x} has version {version:x} here, the request is for {wanted}",

@@ -1,8 +1,7 @@
-"""Jobs that run to their end, even if the task that asked for them is cancelled.
+"""Jobs that run to completion even if the requesting task is cancelled.
 
-The steps of a durable change belong together. A request that is given up (its connection breaks, or
-the server stops listening) must not stop them halfway. Only the end of the store does, which has
-the effect of a kill.
+An abandoned request (its connection breaks, or the server stops listening) must not interrupt the
+steps of a durable change. Only stopping the store interrupts them, with the effect of a kill.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,7 +19,7 @@ class _Job(Generic[T]):
         self._work = work
         self._ended = trio.Event()
         self._outcome: list[T] = []
-        self._error: TideError = TideError(Code.UNAVAILABLE, "the chunkserver is ending")
+        self._error: TideError = TideError(Code.UNAVAILABLE, "the chunkserver is shutting down")
 
     async def run(self) -> None:
         try:
@@ -50,7 +49,7 @@ class Jobs:
         self._failure: TideError | None = None
 
     def abort(self, error: TideError) -> None:
-        """Fail all jobs, also later ones, without waiting for those that hang."""
+        """Fail all current and future jobs, without waiting for jobs that hang."""
         self._failure = error
         for job in self._waited_for:
             job.abort(error)
@@ -60,7 +59,7 @@ class Jobs:
         return self._failure is not None
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """The result of ``work``, or its TideError."""
+        """Run ``work`` to completion, and return its result or raise its TideError."""
         assert self.nursery is not None, "the store is running"
         if self._failure is not None:
             raise self._failure
@@ -68,7 +67,7 @@ class Jobs:
         try:
             self.nursery.start_soon(job.run)
         except RuntimeError:  # the nursery has closed, and ``abort`` is about to be called
-            raise TideError(Code.UNAVAILABLE, "the store has ended") from None
+            raise TideError(Code.UNAVAILABLE, "the store has stopped") from None
         self._waited_for[job] = None
         try:
             return await job.wait()

@@ -1,8 +1,7 @@
-"""Who did what: a line in the log for each administrative request, and for each request that was
-refused for lack of rights. They begin with ``audit:``.
+"""The audit log: one line for each administrative request and each authorisation failure.
 
-Nobody can fill a disk with them: of each machine there are at most LINES_PER_MINUTE, and the next
-one says how many are missing.
+Audit lines begin with ``audit:``. To protect the disk, each machine causes at most LINES_PER_MINUTE
+of them; a later line states how many were omitted.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from ..rpc.peer import Peer
 
 LINES_PER_MINUTE = 30
 MACHINES_MAX = 1_000
-"""With more of them in one minute the oldest is forgotten."""
+"""The number of machines that are tracked in one minute. The oldest is evicted first."""
 _MINUTE_NS = 60 * 10**9
 _TEXT_MAX = 300
 
@@ -58,20 +57,20 @@ log = logging.getLogger(__name__)
 
 
 class Audit:
-    """That of one server."""
+    """The audit log of one server."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._minute = 0
         self._lines: dict[str, int] = {}
-        """By machine, in this minute."""
+        """The number of lines in the current minute, by machine."""
 
     def asked(self, peer: Peer, who: str, request: Request[Any]) -> None:
-        """An administrative request has come. ``who``: the name of the machine."""
+        """Log an administrative request. ``who`` is the name of the sending machine."""
         self._write(peer, who, "asks for", request, "")
 
     def refused(self, peer: Peer, who: str, request: Request[Any], why: str) -> None:
-        """Somebody has asked what it may not."""
+        """Log a request that was refused for lack of rights."""
         self._write(peer, who, "may not do", request, f": {why}")
 
     def _write(self, peer: Peer, who: str, what: str, request: Request[Any], why: str) -> None:
@@ -90,7 +89,7 @@ class Audit:
 
 
 def _described(request: Request[Any]) -> str:
-    """The request without secrets, and without bytes that are no text."""
+    """Format a request, omitting secrets and binary fields."""
     fields = [
         f"{name}={getattr(request, name)!r}"
         for name in request.__struct_fields__

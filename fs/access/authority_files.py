@@ -3,9 +3,9 @@
 ::
 
     authority.pem      its certificate
-    authority.key      its private key, where the cluster was closed
+    authority.key      its private key, on the machine that secured the cluster
 
-The first leader that finds the key takes both over into the state.
+The first leader that finds the key imports both into the replicated state.
 """
 
 from ..ports.disk import Disk
@@ -15,7 +15,7 @@ AUTHORITY_KEY = "authority.key"
 
 
 class AuthorityFiles:
-    """The files in one directory."""
+    """The authority's files in one directory."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -26,7 +26,7 @@ class AuthorityFiles:
         return self._disk
 
     def text(self, path: str) -> str:
-        """The content of a file; empty when there is none."""
+        """Return the content of a file, or an empty string if it does not exist."""
         if not self._disk.exists(path):
             return ""
         file = self._disk.open(path)

@@ -1,9 +1,9 @@
-"""Capabilities: what lets a client use one chunk. Pure.
+"""Capabilities, which authorise a client to use one chunk. Pure.
 
-A metaserver gives one with each place in a layout. It is a code for the chunk and the right, made
-with a key that the metaservers share with the chunkservers: BLAKE2 with a key (RFC 7693, section
-1). Clients cannot make one, and a chunkserver can check it without asking, as with the block access
-tokens of HDFS. It is valid until the keys are changed.
+A metaserver issues a capability for each chunk in a layout. It is a message authentication code
+over the chunk handle and the right: keyed BLAKE2 (RFC 7693, section 1), with a key that the
+metaservers share with the chunkservers. Clients cannot forge it, and a chunkserver verifies it
+locally, as with the block access tokens of HDFS. It is valid until the keys are rotated.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,7 +18,7 @@ KEY_BYTES = 32
 
 
 class Right(Enum):
-    """What a capability allows. The values are part of the code."""
+    """The operations that a capability allows. The values are input to the authentication code."""
 
     READ = False
     READ_WRITE = True
@@ -32,12 +32,12 @@ TO_SYNC = (*TO_WRITE, Right.READ)
 
 
 def capability(key: bytes, handle: int, right: Right) -> bytes:
-    """The capability for a chunk."""
+    """Compute the capability for a chunk."""
     return blake2b(pack((handle, right.value)), key=key, digest_size=CAPABILITY_BYTES).digest()
 
 
 def allows(shown: bytes, keys: Iterable[bytes], handle: int, rights: Sequence[Right]) -> bool:
-    """Whether a client has shown a capability of one of the keys, with one of the rights."""
+    """Whether the presented capability matches one of the keys and one of the rights."""
     return any(
         compare_digest(shown, capability(key, handle, right)) for key in keys for right in rights
     )

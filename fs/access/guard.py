@@ -1,12 +1,12 @@
-"""Who may speak with a server, by what it has proved under TLS.
+"""Authorises connections and requests by the identity that the peer proved in TLS.
 
-- A process on a Unix socket needs to prove nothing: its directory has permissions.
-- A server must be the one that its certificate names, and the machine of a chunkserver must
-  still have access. A metaserver has the authority's key, so it would be no use to refuse it; and
-  a member that was down must listen to a leader of which it has never heard.
-- A client must be one that has access at this moment. It cannot ask what only servers or the owner
-  of the cluster may, and a chunkserver only what its work needs (`rights.py`).
-- Who has no certificate can only ask for one, with a token.
+- A process on a Unix socket needs no identity: the permissions of the directory protect the socket.
+- A server must match its certificate, and the machine of a chunkserver must still have access. A
+  metaserver has the authority's key, so refusing it would be pointless; and a member that was down
+  must accept a leader that it does not know.
+- A client must currently have access. It cannot send requests that are reserved for servers or for
+  the cluster's owner. A chunkserver can send only the requests that it needs (`rights.py`).
+- A peer without a certificate can only request one, with a token.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from .rights import OF_CHUNKSERVERS, OF_STRANGERS, HiddenError, reserved
 
 LOOK_AGAIN_S = 1.0
 CONNECTIONS_MAX = 1_000
-"""Of one machine. On each of them there is a limit for requests and bytes (`fs/rpc/connection.py`),
-so nobody can use up the memory of a server."""
+"""The limit for one machine. Each connection has limits on requests and bytes
+(`fs/rpc/connection.py`), so a machine cannot exhaust a server's memory."""
 _REFUSALS = frozenset(
     {Code.ACCESS_DENIED, Code.NOT_PERMITTED, Code.READ_ONLY, Code.WRONG_ROLE, Code.NO_CAPABILITY}
 )
@@ -38,11 +38,11 @@ _REFUSALS = frozenset(
 log = logging.getLogger(__name__)
 
 Admission = Callable[[Speaker], Access | None]
-"""What a client may do, or the machine of a server, as far as this server knows; None: nothing."""
+"""Looks up the access record of a client, or of a server's machine. None denies access."""
 
 
 class Guard:
-    """That of one server."""
+    """The access control of one server."""
 
     def __init__(self, cluster: str, clock: Clock, admission: Admission) -> None:
         self._cluster = cluster
@@ -50,10 +50,10 @@ class Guard:
         self._admission = admission
         self._audit = Audit(clock)
         self._peers: dict[Peer, Access] = {}
-        """Who is connected, and what they may do."""
+        """The access record of each connected peer."""
 
     async def run(self) -> None:
-        """Close the connections of who has lost access, for ever."""
+        """Close the connections of peers whose access has ended, until cancelled."""
         while True:
             for peer in list(self._peers):
                 if peer.closed or peer.speaker is None:
@@ -66,7 +66,7 @@ class Guard:
             await trio.sleep(LOOK_AGAIN_S)
 
     def opening(self, opened: Callable[[Peer], None] | None = None) -> Callable[[Peer], None]:
-        """``opened``, for those who may speak here. The others are told why not."""
+        """Wrap ``opened`` so that an unauthorised peer is refused, with the reason."""
 
         def checked(peer: Peer) -> None:
             speaker = peer.speaker
@@ -93,27 +93,27 @@ class Guard:
         if access is None:
             raise TideError(
                 Code.ACCESS_DENIED,
-                "this machine has no access any more: `tidefs access add` gives it a new token",
+                "this machine has no access any more: create a new token with `tidefs access add`",
             )
         there = sum(one.number == access.number for one in self._peers.values())
         if access.number != OWNER and there >= CONNECTIONS_MAX:
             raise TideError(
-                Code.BUSY, f"{access.name} has {there} connections, which is the most: try again"
+                Code.BUSY, f"{access.name} has {there} connections, the maximum: try again"
             )
         self._peers[peer] = access
 
     def _access(self, speaker: Speaker) -> Access | None:
-        """What somebody may do at this moment; None: nothing."""
+        """Return the current access record of an identity, or None if it has no access."""
         machine = speaker.number if speaker.role == CLIENT else speaker.machine
         if machine == OWNER or speaker.role == METASERVER:
-            return Access(OWNER, "")  # it is with the authority
+            return Access(OWNER, "")  # the peer holds the authority's key
         access = self._admission(speaker)
         if access is None or 0 < access.until_s <= self._clock.wall_ns() // 10**9:
             return None
         return access
 
     def handling(self, handler: Handler) -> Handler:
-        """``handler``, for those who may speak here."""
+        """Wrap ``handler`` so that each request is authorised first."""
 
         def guarded(incoming: Incoming) -> Awaitable[None] | None:
             peer = incoming.peer
@@ -143,7 +143,7 @@ class Guard:
 
     def _name_of(self, peer: Peer) -> str:
         access = self._peers.get(peer)
-        if access is None:  # each stranger has a host of his own
+        if access is None:  # an anonymous peer is identified by its host
             return peer.name.rpartition(":")[0]
         return access.name or f"{peer.remote.role} {access.number:016x}"
 

@@ -5,7 +5,7 @@
     key.pem           never changed by a renewal
     certificate.pem
     authority.pem     the trusted authorities, oldest first; may be in another directory
-    pins              beside it: the fingerprint of an authority, then ``Standing.pins``, in hex
+    pins              beside authority.pem: an authority fingerprint, then ``Standing.pins`` (hex)
 
 Each file is replaced atomically. Every mixture of old and new files is a valid identity, or one
 that the next renewal completes.
@@ -28,22 +28,22 @@ from .trust import Standing, stage_statement
 
 CERTIFICATE, KEY, PINS = "certificate.pem", "key.pem", "pins"
 COMMAND_IDENTITIES = "command-identities"
-"""Beside the authority of a cluster directory: the directories of the identities that its servers
-renew for commands and mounts, separated by NUL."""
+"""A file beside the authority of a cluster directory. It lists, separated by NUL, the directories
+of the identities that the servers renew for commands and mounts."""
 
 
 class IdentityFiles(NamedTuple):
-    """``directory`` has the key and the certificate, ``access`` the authorities. All methods raise
-    BAD_CONFIG for a file that cannot be used."""
+    """The files of an identity. ``directory`` holds the key and the certificate, ``access`` the
+    authorities. All methods raise BAD_CONFIG for an unusable file."""
 
     directory: Path
     access: Path
 
     def read(self) -> Standing:
-        """The present content."""
+        """Read the certificate, the authorities and the pins."""
         with self._failures():
             authorities = certificates_in((self.access / AUTHORITY).read_bytes())
-            if not authorities:  # without one, any server would be believed
+            if not authorities:  # without an authority, any server would be trusted
                 raise ValueError(f"{AUTHORITY} has no certificate")
             pinned, *pins = _optional(self.access / PINS).decode().split() or [""]
             applies = pinned == fingerprint(authorities[0]).hex()
@@ -55,14 +55,14 @@ class IdentityFiles(NamedTuple):
             return standing
 
     def credentials(self, standing: Standing) -> Credentials:
-        """For TLS."""
+        """Return the TLS credentials of the identity."""
         authorities = b"".join(standing.authorities).decode()
         return Credentials(
             str(self.directory / CERTIFICATE), str(self.directory / KEY), authorities
         )
 
     def request(self, sponsor: "IdentityFiles | None" = None, *, wait: bool = False) -> Renew:
-        """The request that reports the present content."""
+        """Build the signed Renew request that reports the current state of the files."""
         standing = self.read()
         stage = standing.stage()
         signer = sponsor or self
@@ -73,7 +73,7 @@ class IdentityFiles(NamedTuple):
         return Renew(standing.certificate, stage, proof, vouching, wait)
 
     def apply(self, renewal: Renewal) -> bool:
-        """Store what a reply changes, durably; whether it changes anything. Blocks."""
+        """Store the changes in a Renew reply durably, and return whether there were any. Blocks."""
         with self._failures(), _locked(self.access):
             before = self.read()
             after = before.after(renewal)
@@ -94,7 +94,7 @@ class IdentityFiles(NamedTuple):
                 _replace(self.access / AUTHORITY_KEY, authority.key)
 
     def command_identities(self) -> "list[IdentityFiles]":
-        """The other identities of the cluster directory that exist."""
+        """Return the existing command identities that the cluster directory lists."""
         with self._failures():
             listed = _optional(self.access / COMMAND_IDENTITIES).split(b"\0")
             found = [self.access / os.fsdecode(one) for one in listed if one]
@@ -141,8 +141,8 @@ def _opened(directory: Path) -> Iterator[int]:
 
 
 def _replace(path: Path, content: bytes) -> None:
-    """The steps of ``fs/ports/replace_file.py``. The file belongs to the owner of its directory,
-    even if root renews it."""
+    """Replace a file by the steps of ``fs/ports/replace_file.py``. The file belongs to the owner of
+    its directory, even if root renews it."""
     temporary = path.with_name(f"{path.name}.renewed")
     temporary.unlink(missing_ok=True)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:

@@ -22,20 +22,20 @@ from .one_request import ask_once
 
 CATCH_UP_TIMEOUT_S = 5.0
 CATCH_UP_PAUSE_S = 1.0
-"""Between two attempts at one address."""
+"""The minimum interval between two renewal attempts at one address."""
 
 log = logging.getLogger(__name__)
 
 
 class IdentityNetwork:
-    """Reads the files before each connection. An identity that missed a replacement of the
-    authority is renewed by the first metaserver that it does not recognize."""
+    """A TLS network that rereads its identity before each connection. If the identity has missed a
+    replacement of the authority, the first metaserver that it cannot verify renews it."""
 
     def __init__(self, ports: Ports, files: IdentityFiles, refusal: bytes = b"") -> None:
-        """``ports``: without TLS. ``refusal``: see ``TlsNetwork``. BAD_CONFIG."""
+        """``ports`` have no TLS. For ``refusal``, see ``TlsNetwork``. Raises BAD_CONFIG."""
         self.files = files
         self.admits: Callable[[Presented], bool] = lambda other: True
-        """A further condition for connections."""
+        """An additional condition that the peer's certificate must meet."""
         self.metaservers: dict[str, None] = {}
         """The addresses at which this process has reached a metaserver."""
         self._ports = ports
@@ -73,8 +73,8 @@ class IdentityNetwork:
         return await self._tls.connect(address)
 
     def _is_behind(self, stream: Stream) -> bool:
-        """Whether a metaserver has a certificate of the newest authority, and this identity has
-        none. TLS 1.3 reports a refusal only after the handshake (RFC 8446, section 4.4.2.4)."""
+        """Whether the peer is a metaserver certified by the newest authority while this identity is
+        not. TLS 1.3 reports a refusal only after the handshake (RFC 8446, section 4.4.2.4)."""
         if not self._is_outdated or not isinstance(stream, TlsStream):
             return False
         server = examine(stream.certificate(), self._standing.authorities[-1:])
@@ -84,7 +84,7 @@ class IdentityNetwork:
         return await self._tls.listen(address)
 
     def reload(self) -> None:
-        """Use the present files, and close the connections that they do not allow."""
+        """Reread the files, and close the connections that they do not allow."""
         try:
             standing = self.files.read()
             if standing == self._standing:
@@ -101,7 +101,7 @@ class IdentityNetwork:
         self._tls.review()
 
     async def apply(self, renewal: Renewal) -> bool:
-        """Store and use a reply; whether it changed the files."""
+        """Store and use a Renew reply. Return whether it changed the files."""
         changed = await trio.to_thread.run_sync(self.files.apply, renewal)
         if changed:
             phase = renewal.trust.phase.name.lower()
@@ -110,11 +110,12 @@ class IdentityNetwork:
         return changed
 
     async def _catch_up(self, address: str) -> bool:
-        """Whether the identity was renewed. TideError: the cluster refuses that, or the files
-        cannot be written.
+        """Try to renew the identity at ``address``, and return whether it was renewed.
 
         The server cannot be verified, but its reply is signed. The shield lets the renewal outlast
-        the short timeouts of a search for the leader."""
+        the short timeouts of a leader search. Raises TideError if the cluster refuses the renewal
+        or the files cannot be written.
+        """
         failed_s, failure = self._failures.get(address, (-math.inf, None))
         if trio.current_time() - failed_s >= CATCH_UP_PAUSE_S:
             before, failure = self._standing, None
@@ -129,7 +130,7 @@ class IdentityNetwork:
         return False
 
     async def renew_anonymously(self, address: str) -> TideError | None:
-        """Ask without showing the certificate in TLS. Returns a refusal that needs attention."""
+        """Renew without presenting the certificate in TLS. Return an error that needs attention."""
         # The old key alone must not introduce a successor once the real servers are known.
         pins = self._standing.pins if len(self._standing.authorities) == 1 else []
         anonymous = TlsNetwork(
@@ -147,5 +148,5 @@ class IdentityNetwork:
 
 
 def without_tls(network: Network) -> Network:
-    """The network below TLS, for a port that does not speak the protocol of the cluster."""
+    """Return the underlying network without TLS, for a listener that does not serve RPC."""
     return network._ports.network if isinstance(network, IdentityNetwork) else network

@@ -1,13 +1,13 @@
-"""The identities that this user has got from clusters, each in a directory of its own.
+"""The keyring: the identities that clusters have issued to this user, one directory each.
 
 ::
 
     CLUSTER/authority.pem     the certificate of the cluster's authority
-    CLUSTER/certificate.pem   who this machine is there
-    CLUSTER/key.pem           proves it
-    CLUSTER/addresses         where the cluster was reached, one address a line
-    CLUSTER/members           the metaservers that this machine has learned
-    CLUSTER/limits            what this machine may do there; missing: everything
+    CLUSTER/certificate.pem   the certificate of this machine
+    CLUSTER/key.pem           its private key
+    CLUSTER/addresses         the addresses at which the cluster was reached, one per line
+    CLUSTER/members           the metaservers that this machine has discovered
+    CLUSTER/limits            the restrictions on this machine's access; missing: none
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ IDENTITY = "identity"
 
 
 def own_directory() -> Path:
-    """Where this user keeps them (XDG Base Directory Specification)."""
+    """Return the directory of this user's keyring (XDG Base Directory Specification)."""
     return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / DIRECTORY
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """What a machine may do in a cluster: see ``Access``. The servers enforce it."""
+    """The restrictions on a machine's access: see ``Access``. The servers enforce them."""
 
     volume: int = 0
     read_only: bool = False
 
 
 class Keyring:
-    """All of them."""
+    """All identities of one user."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -63,29 +63,29 @@ class Keyring:
         return next(filter(None, map(self._directory_for, addresses)), None)
 
     def limits(self, addresses: Iterable[str]) -> Limits:
-        """What this machine may do in the cluster at one of these addresses."""
+        """Return the restrictions on this machine in the cluster at one of these addresses."""
         directory = self.directory_for(addresses)
         if directory is None or not (directory / LIMITS).exists():
             return Limits()
         return msgspec.json.decode((directory / LIMITS).read_bytes(), type=Limits)
 
     def _directory_for(self, address: str) -> Path | None:
-        """The newest one: another cluster may have had the address before. An address that came
-        with a token takes precedence over a learned one."""
+        """Find the newest identity for an address, which another cluster may have used earlier. An
+        address given with a token takes precedence over a discovered address."""
         found = self._directory.glob("*/addresses")
         lists = sorted(found, key=lambda one: one.stat().st_mtime_ns, reverse=True)
         for listed in lists:
             if address in listed.read_text().splitlines():
                 return listed.parent
         for listed in lists:
-            with suppress(OSError):  # nothing was learned yet
+            with suppress(OSError):  # no members were discovered yet
                 learned = decode((listed.parent / FILE).read_bytes())
                 if listed.stat().st_size and address in learned.addresses():
                     return listed.parent
         return None
 
     def keep(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
-        """Keep a new identity, in place of the one that was there."""
+        """Store a new identity, replacing any earlier identity for the same cluster."""
         directory = self._directory / enrolled.cluster
         limits = Limits(enrolled.volume, enrolled.read_only)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -93,7 +93,7 @@ class Keyring:
         known = listed.read_text().splitlines() if listed.exists() else []
         addresses = "".join(f"{address}\n" for address in dict.fromkeys([*at, *known]))
         for name, content in (
-            ("addresses", b""),  # the others belong together
+            ("addresses", b""),  # hides the identity until all its files are replaced
             ("authority.pem", authority),
             ("certificate.pem", enrolled.certificate),
             (LIMITS, msgspec.json.encode(limits)),
@@ -110,7 +110,7 @@ class Keyring:
 
 
 def credentials_in(directory: Path, authority: str = "") -> Credentials:
-    """The identity in a directory. ``authority``: unless that is there, too. BAD_CONFIG."""
+    """Load the identity in a directory. ``authority`` overrides its file. Raises BAD_CONFIG."""
     key = directory / "key.pem"
     try:
         mode = key.stat().st_mode
@@ -119,23 +119,22 @@ def credentials_in(directory: Path, authority: str = "") -> Credentials:
         raise TideError(
             Code.BAD_CONFIG, f"{error.filename}: {error.strerror}; {NEW_IDENTITY}"
         ) from None
-    if not authority:  # without one, any server would be believed
+    if not authority:  # without an authority, any server would be trusted
         raise TideError(Code.BAD_CONFIG, f"{directory}/authority.pem is empty; {NEW_IDENTITY}")
     if mode & 0o077:
         raise TideError(
             Code.BAD_CONFIG,
-            f"others can read {key}, which proves who this machine is: `chmod 600 {key}`",
+            f"other users can read the private key {key}: run `chmod 600 {key}`",
         )
     return Credentials(str(directory / "certificate.pem"), str(key), authority)
 
 
 class ClientNetwork:
-    """The network of a client: under TLS where it has an identity for the first address, and from
-    then on for all of them, since a process uses one cluster."""
+    """The network of a client. Once it finds an identity for an address, it uses TLS for all TCP
+    addresses, because a process uses only one cluster."""
 
     def __init__(self, ports: Ports, keyring: Keyring, own: Path | None) -> None:
-        """``own``: the directory that has the identity as soon as there is one; else the keyring is
-        searched."""
+        """``own``: the directory that holds, or will hold, the identity. None: use the keyring."""
         self._ports = ports
         self._inner = ports.network
         self._keyring = keyring
@@ -153,7 +152,8 @@ class ClientNetwork:
         return await (self._secure or self._inner).connect(address)
 
     async def keep_renewed(self, addresses: Sequence[str]) -> None:
-        """Follow replacements of the authority, from the first use of an identity on. For ever."""
+        """Once an identity is in use, renew it whenever the authority is replaced. Never
+        returns."""
         await self._secured.wait()
         assert self._secure is not None
         await Renewer(self._secure).run(self._ports._replace(network=self), addresses)

@@ -1,4 +1,4 @@
-"""Requests to a metaserver on a connection of their own."""
+"""Requests to a metaserver on a short-lived connection."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -20,7 +20,7 @@ ANONYMOUS = Identity(ANY_CLUSTER, CLIENT, 0)
 
 
 async def ask_once(ports: Ports, network: Network, address: str, request: Request[R]) -> R:
-    """The reply to one request of a client."""
+    """Send one request as a client, and return the reply."""
     own = ports._replace(network=network)
     return await with_peer(own, ANONYMOUS, address, lambda peer: peer.call(request))
 
@@ -37,7 +37,7 @@ async def with_peer(
             )
             outcome = await work(peer)
         except TideError as error:
-            outcome = error  # raised outside of the nursery, it is not in an exception group
+            outcome = error  # raised outside the nursery, to avoid an exception group
         nursery.cancel_scope.cancel()
     if isinstance(outcome, TideError):
         raise outcome

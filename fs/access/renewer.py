@@ -22,7 +22,7 @@ from .identity_network import IdentityNetwork
 from .one_request import with_peer
 
 PAUSE_S = 0.1
-"""Between two reports, so that a disagreement cannot become a busy loop."""
+"""The pause between two reports, so that a disagreement cannot become a busy loop."""
 RETRY_FIRST_S, RETRY_MAX_S = 0.25, 5.0
 _NEEDS_ATTENTION = (Code.ACCESS_DENIED, Code.BAD_CONFIG, Code.WRONG_CLUSTER)
 
@@ -32,7 +32,8 @@ log = logging.getLogger(__name__)
 
 
 class Renewer:
-    """That of one process. A server also renews the command identities of its directory."""
+    """Renews the identity of one process. A server also renews its directory's command
+    identities."""
 
     def __init__(self, network: IdentityNetwork) -> None:
         self._network = network
@@ -40,7 +41,8 @@ class Renewer:
         self._once = Once(log)
 
     async def run_with(self, ask: Ask) -> None:
-        """For a metaserver, which answers itself. For ever."""
+        """Renew through ``ask`` until cancelled. For a metaserver, which answers its own
+        requests."""
         while True:
             try:
                 await self._follow(ask)
@@ -49,8 +51,8 @@ class Renewer:
             await self._pause()
 
     async def run(self, ports: Ports, addresses: Sequence[str]) -> None:
-        """Keep a request pending at any metaserver: one of ``addresses``, or one that they name.
-        For ever."""
+        """Keep a Renew request pending, until cancelled, at one of ``addresses`` or at another
+        member of their group."""
         learned: list[str] = []
 
         async def follow(peer: Peer) -> None:
@@ -70,7 +72,7 @@ class Renewer:
                     unknown_method |= error.code is Code.UNKNOWN_METHOD
                     self._note(error)
                     if error.code is Code.DISCONNECTED and address in self._network.metaservers:
-                        # A metaserver that refuses the certificate cannot say why.
+                        # A TLS refusal of the certificate carries no reason.
                         self._note(await self._network.renew_anonymously(address) or error)
             if unknown_method:  # a metaserver of release 0.2
                 await trio.sleep(RENEW_WAIT_MS / 1000)
@@ -81,12 +83,13 @@ class Renewer:
         return Identity(own.cluster, own.role, 0 if own.role == CLIENT else own.number)
 
     async def _follow(self, ask: Ask) -> None:
-        """Report, apply the reply, and report again, until a TideError or until a command identity
-        fails. Only a waiting request detects an outdated member, so the next one is asked then."""
+        """Report and apply the reply repeatedly, until a TideError or until a command identity
+        fails. Only a waiting request detects an outdated member, so the caller then tries the next
+        member."""
         files, wait = self._network.files, False
         while True:
             request = files.request(wait=wait)
-            self._network.reload()  # what is reported must be in force
+            self._network.reload()  # the reported state must be in effect
             await self._network.apply(await ask(request))
             wait = await self._renew_command_identities(ask)
             self._retry_s = RETRY_FIRST_S
@@ -95,7 +98,7 @@ class Renewer:
                 return
 
     async def _renew_command_identities(self, ask: Ask) -> bool:
-        """Whether none of them needs another attempt soon."""
+        """Renew the command identities. Return False if one of them needs a retry soon."""
         files, is_done = self._network.files, True
         role = files.read().own().speaker.role
         for other in files.command_identities() if role != CLIENT else ():
@@ -111,9 +114,9 @@ class Renewer:
         directory = (files or self._network.files).directory
         if error.code in _NEEDS_ATTENTION:
             what = f"{directory} {error.code.name}"
-            self._once.warn(what, "the identity in %s is not renewed: %s", directory, error.detail)
+            self._once.warn(what, "cannot renew the identity in %s: %s", directory, error.detail)
         else:
-            log.debug("the identity in %s is not renewed: %s", directory, error)
+            log.debug("cannot renew the identity in %s: %s", directory, error)
 
     async def _pause(self) -> None:
         await trio.sleep(self._retry_s)

@@ -1,7 +1,8 @@
-"""What a client or a chunkserver may ask of a server over the network. Pure.
+"""The requests that clients and chunkservers may send over the network. Pure.
 
-The rest is between metaservers: votes, the log, snapshots, what chunkservers are told. A server
-lets a request through only if it is named here. Over a Unix socket everything may be asked.
+All other requests are reserved for metaservers: votes, log replication, checkpoints, and commands
+to chunkservers. A server accepts a request only if it is listed here. A Unix socket allows all
+requests.
 """
 
 from typing import Any
@@ -36,7 +37,7 @@ from ..messages import (
 from ..messages.base import METHODS, Request
 
 OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
-"""What somebody without an identity may ask."""
+"""The requests that a peer without an identity may send."""
 
 OF_ALL_CLIENTS = frozenset(
     {
@@ -82,7 +83,8 @@ OF_THE_UNLIMITED = frozenset(
         *(disks.ListDisks, disks.ChangeDisk),
     }
 )
-"""What a client may not ask whose access is limited, by any option of `tidefs access add`."""
+"""The requests that are denied to a client whose access any option of `tidefs access add`
+limits."""
 
 OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
 
@@ -93,7 +95,7 @@ OF_OWNERS = frozenset(
         *(authority.GetReplacement, authority.ReplaceAuthority, authority.Readmit),
     }
 )
-"""What only the owner of the cluster may ask."""
+"""The requests that only the cluster's owner may send."""
 
 OF_CHUNKSERVERS = frozenset(
     {
@@ -104,18 +106,19 @@ OF_CHUNKSERVERS = frozenset(
         authority.Renew,
     }
 )
-"""What a chunkserver may ask: who has taken one over has the bytes there, but not the names."""
+"""The requests that a chunkserver may send. A compromised chunkserver exposes chunk data, but not
+the namespace."""
 
 
 _WITH_OWNERS = OF_CLIENTS | OF_OWNERS
 
 
 class HiddenError(TideError):
-    """A refusal that the client is to take for a missing inode."""
+    """A refusal that must look like a missing inode to the client."""
 
 
 def reserved(request: Request[Any], of: access.Access | None) -> str | None:
-    """The name of what a client with this access may not ask: the request, or a step of it."""
+    """Return the name of the request, or of a step in it, that this access forbids, or None."""
     allowed = OF_CLIENTS
     if of is None or of.is_limited:
         allowed = OF_ALL_CLIENTS

@@ -1,4 +1,4 @@
-"""The network of a server that only machines with access may use."""
+"""Sets up mutual TLS for a server of a secured cluster."""
 
 from __future__ import annotations
 
@@ -17,19 +17,20 @@ from .keyring import credentials_in
 
 WANTS_TLS = Refusal(
     Code.ACCESS_DENIED,
-    "this server lets in only who has access: ask for a token, which `tidefs access add` prints;"
-    " a machine that has used one must name the server as it did then",
+    "this server accepts only enrolled machines: ask for a token, which `tidefs access add` prints;"
+    " an enrolled machine must use the same server address as when it enrolled",
 )
 
 
 def secured(ports: Ports, identity: str, access: str, disk: Disk) -> tuple[Ports, AuthorityFiles]:
-    """The ports with TLS, and the files in the directory ``access``, which is the root of ``disk``.
-    ``identity``: the directory with the certificate of the server."""
+    """Return the ports with TLS, and the authority's files in the directory ``access``, which is
+    the root of ``disk``. ``identity`` is the directory with the server's certificate."""
     files = AuthorityFiles(disk)
     authority = files.text(AUTHORITY)
     if not authority:
         raise TideError(
-            Code.BAD_CONFIG, f"{identity} has no {AUTHORITY}: copy the whole folder of this server"
+            Code.BAD_CONFIG,
+            f"{identity} has no {AUTHORITY}: copy the whole directory of this server",
         )
     credentials_in(Path(identity), authority)  # checks the permissions of the key
     refusal = b"".join(encode((REFUSAL, WANTS_TLS.code, WANTS_TLS.detail)))

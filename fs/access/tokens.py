@@ -1,7 +1,7 @@
-"""Tokens: one line by which a machine gets an identity, once.
+"""Enrolment tokens: single-use strings with which a machine obtains an identity.
 
-A token has the secret that the cluster knows, and the beginning of the fingerprint of its
-authority. So the machine knows that it speaks with that cluster before it says the secret.
+A token contains a secret that the cluster knows, and a prefix of the fingerprint of the cluster's
+authority. The machine can thus authenticate the cluster before it reveals the secret.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ R = TypeVar("R", bound=Message)
 
 
 class Token(NamedTuple):
-    """One of them."""
+    """An enrolment token."""
 
     secret: bytes
     fingerprint: bytes
@@ -42,26 +42,27 @@ def new_token(secret: bytes, authority: bytes) -> Token:
 
 
 def parse_token(text: str) -> Token:
-    """INVALID: a part of it is missing, or it is something else."""
+    """Parse a token. Raises INVALID if the text is incomplete or not a token."""
     try:
         data = b32decode(text.upper())
     except ValueError:
         data = b""
     if len(data) != SECRET_BYTES + FINGERPRINT_BYTES:
         raise TideError(
-            Code.INVALID, f"{text!r} is no token: copy the whole line that `tidefs access add` says"
+            Code.INVALID,
+            f"{text!r} is not a token: copy the whole line that `tidefs access add` prints",
         )
     return Token(data[:SECRET_BYTES], data[SECRET_BYTES:])
 
 
 async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: Keyring) -> Enrolled:
-    """Get an identity from the cluster at these addresses, and keep it."""
+    """Obtain an identity from the cluster at these addresses, and store it in the keyring."""
     address, told = await _ask_any(ports, Credentials("", "", ""), addresses, GetAuthority())
     authority = told.certificate
     if fingerprint(authority)[:FINGERPRINT_BYTES] != token.fingerprint:
         raise TideError(
             Code.WRONG_CLUSTER,
-            f"this token is of another cluster than the one at {address}: check the address",
+            f"this token does not belong to the cluster at {address}: check the address",
         )
     key = new_key()
     request = Enrol(token.secret, public_half(key))
@@ -73,8 +74,8 @@ async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: K
 async def identify(
     ports: Ports, own: Credentials, addresses: Sequence[str], role: str, server: int = 0
 ) -> tuple[bytes, bytes]:
-    """Get an identity for a server of this machine, whose own identity allows that: the certificate
-    and the key."""
+    """Obtain a certificate and a key for a server on this machine. The machine's identity ``own``
+    must allow that server."""
     key = new_key()
     _, found = await _ask_any(ports, own, addresses, Identify(role, public_half(key), server))
     return found.certificate, key
@@ -83,7 +84,7 @@ async def identify(
 async def _ask_any(
     ports: Ports, credentials: Credentials, addresses: Sequence[str], request: Request[R]
 ) -> tuple[str, R]:
-    """The first address where a question is answered, and the answer."""
+    """Try the addresses in order. Return the first address that answers, and its reply."""
     *others, last = addresses
     for address in others:
         with suppress(TideError):  # that metaserver may be down
@@ -92,5 +93,5 @@ async def _ask_any(
 
 
 async def _ask(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:
-    """One question, on a connection of its own."""
+    """Send one request on a new TLS connection."""
     return await ask_once(ports, TlsNetwork(ports.network, credentials), address, request)

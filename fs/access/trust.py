@@ -11,17 +11,17 @@ from ..tls.signatures import Presented, examine, has_signed
 
 
 def succession_statement(certificate: bytes) -> bytes:
-    """What an authority signs to name its successor."""
+    """Return the statement that an authority signs to name its successor."""
     return pack(("tidefs successor", certificate))
 
 
 def trust_statement(trust: Trust) -> bytes:
-    """What the newest authority signs to announce a phase."""
+    """Return the statement that the newest authority signs to announce a phase."""
     return pack(("tidefs trust", trust))
 
 
 def stage_statement(certificate: bytes, stage: bytes) -> bytes:
-    """What the holder of an identity signs to report its stage."""
+    """Return the statement that the holder of an identity signs to report its stage."""
     return pack(("tidefs stage", certificate, stage))
 
 
@@ -53,15 +53,15 @@ class Standing(NamedTuple):
     pins: list[bytes]
 
     def own(self) -> Presented:
-        """The own certificate."""
+        """Parse the identity's certificate."""
         return examine(self.certificate, self.authorities)
 
     def stage(self) -> bytes:
-        """A digest of what the identity trusts and who issued it."""
+        """Return a digest of the identity's trusted authorities, issuer and pins."""
         return _stage(self.authorities, self.own().issuer, self.pins)
 
     def is_outdated(self) -> bool:
-        """Whether the newest trusted authority has not issued the own certificate."""
+        """Whether the identity's certificate was not issued by the newest trusted authority."""
         return self.own().issuer != self.authorities[-1]
 
     def admits(self, other: Presented) -> bool:
@@ -72,8 +72,9 @@ class Standing(NamedTuple):
         return not is_pinned or other.speaker.role == CLIENT or other.key in self.pins
 
     def after(self, renewal: Renewal) -> "Standing":
-        """The identity after a reply. A replayed or outdated reply never restores the trust in an
-        authority. WRONG_CLUSTER: the newest trusted authority does not vouch for the reply."""
+        """Return the identity after a Renew reply. A replayed or outdated reply never restores
+        trust in an authority. Raises WRONG_CLUSTER unless the newest trusted authority vouches for
+        the reply."""
         trust, newest = renewal.trust, self.authorities[-1]
         if trust.authorities == self.authorities[:-1]:
             return self  # another process has stored a later phase

@@ -1,1 +1,1 @@
-"""Finding servers: the members of the group of metaservers, their leader, and chunkservers."""
+"""Server discovery: the metaservers, their leader, and chunkservers."""

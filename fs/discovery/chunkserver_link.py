@@ -22,9 +22,9 @@ NEXT_ADDRESS_MS = 250
 async def reach_chunkserver(
     ports: Ports, place: ServerPlace, hello: Hello, host: str, nursery: trio.Nursery
 ) -> Peer:
-    """Connect to the address that answers first. DISCONNECTED has the error of each.
+    """Connect to the address that answers first. Raises DISCONNECTED with each address's error.
 
-    A Unix socket can be reached only on its own ``host``.
+    A Unix socket is tried only if the chunkserver is on the same ``host``.
     """
     name = f"chunkserver {server_name(ServerId(place.server))}"
 

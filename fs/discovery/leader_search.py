@@ -1,8 +1,8 @@
-"""Finding the metaserver that leads.
+"""Finds the leader among the metaservers.
 
-All members are asked in parallel (GetMember), each at its own pace, until one says that it leads.
-So nobody waits for a member that is down. The connection to the leader is closed when it should be
-replaced (see ``leader_watch``).
+All members are polled in parallel (GetMember), each with its own backoff, until one claims to be
+the leader. A member that is down thus causes no delay. The connection to the leader is closed when
+the leader has failed or was replaced (`leader_watch.py`).
 """
 
 from collections.abc import Awaitable, Callable
@@ -30,7 +30,7 @@ LET_UNIX_FIRST_MS = 20
 """How long the search waits before it tries TCP, when Unix sockets are configured."""
 
 QUIET_MS = 1_000
-"""Elections are normal and not logged. When a search takes longer than this, the errors are."""
+"""Errors are logged only once a search takes longer than this, because elections are normal."""
 
 
 class LeaderSearch:
@@ -70,13 +70,13 @@ class LeaderSearch:
         return self._links.trouble
 
     async def use(self, memory: MemberMemory) -> None:
-        """Also ask the members in ``memory``, and keep it up to date."""
+        """Also query the members stored in ``memory``, and keep it up to date."""
         self._members.remembered = (await memory.load()).addresses()
         self._members.on_configuration = memory.learned
         self._nursery.start_soon(memory.run)
 
     async def find(self, take: Callable[[Leader], Awaitable[T]]) -> T:
-        """Search until a member leads and ``take`` returns without TideError; its result."""
+        """Search until ``take`` accepts a leader without TideError, and return its result."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._attend_to_a_long_one)
             outcome = await self._until_taken(take, tasks)
@@ -107,7 +107,7 @@ class LeaderSearch:
 
 
 class _Round:
-    """One search: a task for each contact, including those that it learns."""
+    """One search, with a task for each contact, including contacts discovered meanwhile."""
 
     def __init__(
         self, links: MemberLinks, members: Members, randomness: Randomness, tasks: trio.Nursery
@@ -122,7 +122,7 @@ class _Round:
         self._ask_all()
 
     async def next(self) -> Leader:
-        """The next member that says it leads, unless another one contradicts it."""
+        """Wait for the next member whose claim to be the leader no other member contradicts."""
         self._forget()
         await self._claimed.wait()
         assert self._leader is not None
@@ -148,12 +148,12 @@ class _Round:
         if isinstance(key, str) and not key.startswith(UNIX) and self._members.any_unix:
             await trio.sleep(LET_UNIX_FIRST_MS / 1000)  # both may be addresses of the same member
         while (contact := self._members.contact(key)) is not None:
-            # The leader that is being tried is not asked again: its ``Watch`` checks it.
+            # The candidate leader is not polled again, because its ``Watch`` checks it.
             if self._leader is None or self._members.server_of(contact) != self._leader.server:
                 answer = await self._links.ask(contact, MEMBER_ANSWER_TIMEOUT_MS)
                 if answer is not None:
                     self._heard(answer)
-            self._ask_all()  # also members that were learned in another way
+            self._ask_all()  # includes members that were discovered in another way
             await trio.sleep(pace.next_ms() / 1000)
         self._asked.discard(key)
         self._ask_all()
@@ -173,7 +173,7 @@ def _not_leading(status: MemberStatus, led_term: int) -> TideError:
     if status.role == LEADER:
         what = f"its term {status.term} is over, there was a leader in term {led_term}"
     elif status.leader:
-        what = f"it says that {server_name(ServerId(status.leader))} leads"
+        what = f"it reports {server_name(ServerId(status.leader))} as the leader"
     else:
         what = f"a {status.role} in term {status.term} that knows no leader"
     return TideError(Code.NOT_LEADER, what)

@@ -1,9 +1,9 @@
-"""Detecting that a leader has failed or was replaced.
+"""Detects that the leader has failed or was replaced.
 
-An open connection proves nothing: it stays open when the network is cut or the machine hangs. When
-a call gets no reply for a moment, the leader *and* the other members are asked. If there is a
-leader of a later term, the connection is closed at once. A leader that is merely busy is kept: its
-followers still name it.
+An open connection proves nothing: it stays open during a partition, or when the machine hangs. When
+a call stays unanswered briefly, the leader *and* the other members are queried. If a later term has
+a leader, the connection is closed immediately. A leader that is merely busy is retained, because
+its followers still report it as the leader.
 """
 
 import logging
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 
 class Leader(NamedTuple):
-    """A member that says it leads. ``peer`` is closed when the leader should be replaced."""
+    """A member that claims to be the leader. ``peer`` is closed when it should be replaced."""
 
     peer: Peer
     address: str
@@ -63,12 +63,12 @@ class Watch:
             if self._is_stuck():
                 self._judge(await self._ask(self._others()), now_ns)
             elif now_ns - refreshed_ns >= LEADER_REFRESH_MS * NS_PER_MS:
-                # Members change; and a leader may have failed while there are no calls to it.
+                # Membership can change, and a leader can fail while no call is pending.
                 refreshed_ns = now_ns
                 self._judge(await self._ask([]), now_ns)
 
     def _is_stuck(self) -> bool:
-        """Whether a call has no reply since the last tick, or the last question got no answer."""
+        """Whether a call has been pending since the last tick, or the last status query failed."""
         before, self._oldest_call = self._oldest_call, self._leader.peer.oldest_call
         return self._silent_since_ns is not None or self._oldest_call == before != 0
 
@@ -78,7 +78,7 @@ class Watch:
         return [one for one in contacts if members.server_of(one) != self._leader.server]
 
     async def _ask(self, others: list[Contact]) -> dict[int, MemberStatus]:
-        """Ask the leader and ``others`` for their status; returns the answers by server id."""
+        """Query the status of the leader and of ``others``. Return the replies by server id."""
         said: dict[int, MemberStatus] = {}
         with trio.move_on_after(LEADER_DOUBT_TIMEOUT_MS / 1000):
             async with trio.open_nursery() as asking:
@@ -110,13 +110,13 @@ class Watch:
             who = server_name(ServerId(members.led_by))
             self._leave(f"{who} leads in term {members.led_term}")
         elif its_own is not None and not members.leads(its_own):
-            self._leave("it does not lead any more")
+            self._leave("it is no longer the leader")
         elif its_own is not None or self._is_named_by(said.values()) or not self._others():
             self._silent_since_ns = None
         elif self._silent_since_ns is None:
             self._silent_since_ns = now_ns
         elif now_ns - self._silent_since_ns >= LEADER_SILENT_MAX_MS * NS_PER_MS:
-            self._leave("it does not answer, and no other member says that it leads")
+            self._leave("it does not answer, and no other member confirms it as the leader")
 
     def _is_named_by(self, others: Iterable[MemberStatus]) -> bool:
         leader = self._leader

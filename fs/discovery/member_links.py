@@ -1,4 +1,4 @@
-"""Connections to the members of the group of metaservers: one each, kept for later questions."""
+"""Connections to the metaservers: one per member, reused for later status queries."""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class Answer(NamedTuple):
-    """The status of a member, and where it answered."""
+    """The status of a member, with the connection and the address on which it answered."""
 
     peer: Peer
     address: str
@@ -27,11 +27,8 @@ class Answer(NamedTuple):
 
 
 class MemberLinks:
-    """The connections. ``handler`` answers requests of the members; the connections live in
-    ``nursery``.
-
-    What members say about the group is stored in ``members``.
-    """
+    """The connections to the members. They run in ``nursery``, and ``handler`` serves their
+    incoming requests. The membership that the members report is stored in ``members``."""
 
     def __init__(
         self,
@@ -60,9 +57,9 @@ class MemberLinks:
         return self._identity.cluster
 
     async def ask(self, contact: Contact, timeout_ms: int) -> Answer | None:
-        """Ask a member for its status; without a reply in time its connection is closed.
+        """Query the status of a member, and close its connection after a timeout.
 
-        None: it did not answer, and ``trouble`` has the reason.
+        Returns None if the member did not answer; ``trouble`` then has the reason.
         """
         reached = await self._reach(contact)
         if reached is None:
@@ -71,7 +68,7 @@ class MemberLinks:
         try:
             status = await peer.call(GetMember(), timeout_ms=timeout_ms)
         except TideError as error:
-            peer.close("it does not answer the question who leads")
+            peer.close("it does not answer a status query")
             self.note(address, error)
             return None
         self._members.heard(status)
@@ -80,10 +77,10 @@ class MemberLinks:
     # --- connections ---------------------------------------------------------------------------
 
     async def _reach(self, contact: Contact) -> tuple[Peer, str] | None:
-        """A connection to a member, open or new, with its address.
+        """Return an existing or new connection to a member, and its address.
 
-        An address may belong to another member by now, which replaced one whose disk was lost. If
-        the wanted member is not found, that one is asked: it knows the others.
+        The address may now belong to a member that replaced one whose disk was lost. If the wanted
+        member is not found, that successor is used, because it knows the other members.
         """
         for address in contact.addresses:
             kept = self._kept(contact.server or self._members.server_at(address))
@@ -132,7 +129,7 @@ class MemberLinks:
         return self._keep(peer, address)
 
     def _keep(self, peer: Peer, address: str) -> Peer:
-        """Keep a new connection, unless there is one to the same server."""
+        """Store a new connection, unless one to the same server exists."""
         cluster, server = peer.remote.cluster, peer.remote.server
         if self.cluster == ANY_CLUSTER:
             self._identity = self._identity._replace(cluster=cluster)
@@ -147,7 +144,7 @@ class MemberLinks:
         self._peers[server] = peer
         return peer
 
-    # --- trouble -------------------------------------------------------------------------------
+    # --- errors --------------------------------------------------------------------------------
 
     def note(self, address: str, error: TideError) -> None:
         """Record an error of an address."""
@@ -157,13 +154,13 @@ class MemberLinks:
         self.on_trouble()
 
     def speak_up(self) -> None:
-        """From now on errors are logged, each kind once per address."""
+        """Start logging errors, each code once per address."""
         self._loud = True
         for address, error in self.trouble.items():
             self._tell(address, error)
 
     def forget_trouble(self) -> None:
-        """A leader was found: forget the errors."""
+        """Clear the errors and stop logging them, after a leader was found."""
         self._loud = False
         self._told.clear()
         self.trouble.clear()

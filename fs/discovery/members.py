@@ -1,7 +1,7 @@
-"""What is known about the group of metaservers: its members, their addresses, the leader. Pure.
+"""A process's view of the metaservers: the members, their addresses, and the leader. Pure.
 
-A process starts with some configured addresses. Members tell about each other. So a process that
-has spoken to one member finds all the others, even after every configured one was replaced.
+A process starts with configured addresses, and each member reports the others. A process that has
+reached one member therefore finds all, even after every configured member was replaced.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,27 +12,27 @@ from ..messages.raft import Configuration, MemberStatus
 
 UNIX = "unix:"
 Readdress = Callable[[], Awaitable[Sequence[str]]]
-"""Reads the configured addresses again, because they may have changed since the start. An empty
-result: they cannot be read at the moment."""
+"""Rereads the configured addresses, which may have changed since startup. The result is empty if
+they cannot be read at the moment."""
 
 LEADER = "leader"
-"""The role in the MemberStatus of a member that leads, or believes so."""
+"""The role in the MemberStatus of a member that considers itself the leader."""
 
 
 class Contact(NamedTuple):
-    """A member, or an address at which nobody has answered yet."""
+    """A member, or an address at which no member has answered yet."""
 
     server: int  # 0: not known, or not a known member
     addresses: tuple[str, ...]  # the best one first
 
     @property
     def key(self) -> int | str:
-        """Identifies the contact from one question to the next."""
+        """Identifies the contact across queries."""
         return self.server or self.addresses[0]
 
 
 class Members:
-    """The members. ``configured`` addresses are always tried. ``host``: this machine."""
+    """The known members. ``configured`` addresses are always tried. ``host`` names this machine."""
 
     def __init__(self, configured: Sequence[str], host: str) -> None:
         assert configured, "at least one address"
@@ -57,7 +57,7 @@ class Members:
         self.any_unix = any(address.startswith(UNIX) for address in addresses)
 
     def met(self, address: str, server: int) -> None:
-        """``server`` answered at ``address``."""
+        """Record that ``server`` answered at ``address``."""
         self._servers[address] = server
         self._good[server] = address
 
@@ -70,10 +70,10 @@ class Members:
         return contact.server or self.server_at(contact.addresses[0])
 
     def heard(self, status: MemberStatus) -> None:
-        """A member sent its status."""
+        """Update the view from the status that a member sent."""
         if status.leader and status.term > self.led_term:
             self.led_term, self.led_by = status.term, status.leader
-        # A higher commit index is newer, whoever reports it; among equal ones the leader's counts.
+        # A higher commit index is newer, whichever member reports it. In a tie the leader wins.
         known_at = (status.commit_index, status.role == LEADER)
         if status.configuration.places and known_at >= self._known_at:
             self._known_at = known_at
@@ -87,7 +87,7 @@ class Members:
         return status.role == LEADER and status.term >= self.led_term
 
     def contacts(self) -> list[Contact]:
-        """All members and addresses that can be asked."""
+        """Return all members and addresses that can be queried."""
         listed = dict.fromkeys([*self.configured, *self.remembered])
         others = [address for address in listed if not self._is_of_member(address)]
         return [
@@ -96,7 +96,7 @@ class Members:
         ]
 
     def contact(self, key: int | str) -> Contact | None:
-        """The contact with this ``key``; None when it does not exist any more."""
+        """Return the contact with this ``key``, or None if it no longer exists."""
         return next((contact for contact in self.contacts() if contact.key == key), None)
 
     def _is_of_member(self, address: str) -> bool:

@@ -1,8 +1,8 @@
-"""The members of the group that a machine has learned, stored in the file ``members``.
+"""Stores the metaservers that a machine has discovered, in the file ``members``.
 
 The file is a hint. Several processes may write it, each with its own view of the group, so a view
-is merged into the file and never replaces it. A missing or damaged file counts as empty. Whoever
-uses a remembered address must check the cluster of the server that answers there.
+is merged into the file and never replaces it. A missing or damaged file counts as empty. The user
+of a stored address must check the cluster id of the server that answers there.
 """
 
 import logging
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 def remembered_in(directories: Iterable[Path]) -> Remembered:
-    """The merged files of these directories; a later one takes precedence. It blocks."""
+    """Read and merge the files in these directories; a later file takes precedence. Blocks."""
     found = Remembered()
     for directory in directories:
         try:
@@ -35,10 +35,10 @@ def remembered_in(directories: Iterable[Path]) -> Remembered:
 
 
 class MemberMemory:
-    """The file in the root of ``disk``.
+    """The file ``members`` in the root of ``disk``.
 
-    ``writer``: a number that no other process which writes the file has. ``configured``: the file
-    is not created as long as the group has no other network addresses than these.
+    ``writer`` must be unique among the processes that write the file. The file is not created while
+    all network addresses of the group are in ``configured``.
     """
 
     def __init__(self, disk: Disk, writer: int, configured: Collection[str] = ()) -> None:
@@ -49,7 +49,7 @@ class MemberMemory:
         self._changed = trio.Event()
 
     async def load(self) -> Remembered:
-        """The content of the file."""
+        """Read the file. An unreadable file counts as empty."""
         try:
             if not self._disk.exists(FILE):
                 return Remembered()
@@ -63,7 +63,7 @@ class MemberMemory:
             return Remembered()
 
     async def add(self, newer: Remembered) -> None:
-        """Merge a view into the file. TideError: the file cannot be written."""
+        """Merge a view into the file. Raises TideError if the file cannot be written."""
         if self._configured.issuperset(newer.addresses()) and not self._disk.exists(FILE):
             return
         before = await self.load()
@@ -85,7 +85,7 @@ class MemberMemory:
         await self._disk.sync_directory("")
 
     async def save(self, newer: Remembered) -> bool:
-        """Like ``add``, but an error is only logged; whether the view is stored."""
+        """Like ``add``, but only logs an error. Return whether the view is stored."""
         try:
             await self.add(newer)
         except TideError as error:
@@ -94,14 +94,14 @@ class MemberMemory:
         return True
 
     def learned(self, configuration: Configuration) -> None:
-        """Let ``run`` store a configuration."""
+        """Queue a configuration for ``run`` to store."""
         newer = remembered_of(configuration)
         if newer != self._latest:
             self._latest = newer
             self._changed.set()
 
     async def run(self) -> None:
-        """Store what is learned, until cancelled."""
+        """Store each new configuration, until cancelled."""
         while True:
             await self._changed.wait()
             self._changed = trio.Event()

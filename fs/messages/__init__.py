@@ -1,1 +1,1 @@
-"""The messages on the wire, one module a conversation. A message is a fixed-length array."""
+"""The wire messages, one module per topic. A message is a fixed-length array."""

@@ -1,4 +1,4 @@
-"""Who may use the cluster, and how a machine gets an identity there (method numbers 0x06..)."""
+"""Requests for enrolment and access control (method numbers 0x06..)."""
 
 import msgspec
 
@@ -8,23 +8,22 @@ from .meta import Change
 
 ANY_USER = -1
 OWNER = 0
-"""The number of who has the authority's key: nobody can take that access away."""
+"""The access number of the holder of the authority's key. This access cannot be revoked."""
 
 
 class Access(Message):
-    """One machine that may use the cluster, and what it may do there. ``number`` is in its
-    certificate.
+    """The access record of an enrolled machine. ``number`` is also in the machine's certificate.
 
-    ``volume``: the inode of the only volume that it may use; 0: the whole tree. A negative
-    number is the negated inode of the only directory that it may use. Releases before 0.3 take that
-    for a volume without inodes, whereas they could not read a further field.
+    ``volume``: the inode of the only volume that the machine may use; 0: the whole tree. A negative
+    number is the negated inode of the only directory that it may use. Releases before 0.3 treat
+    that as a volume without inodes, whereas they could not decode an additional field.
 
-    ``uid`` and ``groups``: the user that it acts as; ANY_USER: it may act as anybody, also as root.
+    ``uid`` and ``groups``: the user that the machine acts as; ANY_USER: any user, including root.
 
-    ``servers``: role and id of each server that it may have.
+    ``servers``: the role and id of each server that the machine may run.
 
-    ``until_s``: the time of day when that ends; 0: never. ``token``: the SHA-256 of the secret with
-    which it gets its identity; empty: it has one.
+    ``until_s``: the Unix time at which the access expires; 0: never. ``token``: the SHA-256 of the
+    enrolment secret; empty once the machine is enrolled.
     """
 
     number: int
@@ -39,7 +38,7 @@ class Access(Message):
 
     @property
     def is_limited(self) -> bool:
-        """Whether the servers look at each of its requests."""
+        """Whether the servers must check each request of the machine against restrictions."""
         return bool(self.volume) or self.read_only or self.uid != ANY_USER
 
     @property
@@ -59,20 +58,20 @@ class Access(Message):
 
     @property
     def is_owner(self) -> bool:
-        """Whether it may let others in. A metaserver can anyway: it has the authority's key."""
+        """Whether the machine may enrol others. A metaserver's machine has the authority's key."""
         return self.number == OWNER or any(role == METASERVER for role, _ in self.servers)
 
 
 class Accesses(Message):
-    """All of them, by name."""
+    """All access records, sorted by name."""
 
     accesses: list[Access]
 
 
 @method(0x0601)
 class GetAuthority(Request["AuthorityIs"]):
-    """Ask for the authority before anything secret is said. Any metaserver answers it to anybody,
-    and Enrol as well."""
+    """Request the authority's certificate before revealing a secret. Every metaserver answers this
+    request, and Enrol, without authentication."""
 
 
 class AuthorityIs(Message):
@@ -83,16 +82,16 @@ class AuthorityIs(Message):
 
 @method(0x0602)
 class Enrol(Request["Enrolled"]):
-    """Use a token. ACCESS_DENIED when it was used, or is not known. ``public_key``: in PEM; the
-    private one never leaves the machine."""
+    """Redeem a token. ACCESS_DENIED: the token is used or unknown. ``public_key`` is in PEM; the
+    private key never leaves the machine."""
 
     secret: bytes
     public_key: bytes
 
 
 class Enrolled(Message):
-    """``certificate``: the identity of the machine, in PEM. ``volume``: ``Access.root``. The
-    rest: see ``Access``."""
+    """The new identity. ``certificate`` is in PEM, and ``volume`` is ``Access.root``. For the other
+    fields, see ``Access``."""
 
     cluster: str
     certificate: bytes
@@ -109,9 +108,9 @@ class Identified(Message):
 
 @method(0x0606)
 class Identify(Request[Identified]):
-    """A machine wants an identity for its server with this role. ``public_key``: as in Enrol.
+    """Request an identity for a server of the sending machine. ``public_key``: as in Enrol.
 
-    ``server``: one of its ``Access.servers``; 0: the last one with this role.
+    ``server``: one of the machine's ``Access.servers``; 0: the last one with this ``role``.
     """
 
     role: str
@@ -124,14 +123,14 @@ class Identify(Request[Identified]):
 
 @method(0x0603)
 class ListAccess(Request[Accesses]):
-    """All machines that may use the cluster."""
+    """List the access records of all machines."""
 
 
 @method(0x0604)
 class AddAccess(Change[Done]):
-    """Let a machine in. If one of this name has access, that ends, as by RemoveAccess.
+    """Authorise a machine. An existing access of the same name is revoked, as by RemoveAccess.
 
-    An access that differs only in ``servers`` from the present one changes these.
+    If the record differs from the existing one only in ``servers``, only that field is updated.
     """
 
     access: Access
@@ -139,7 +138,7 @@ class AddAccess(Change[Done]):
 
 @method(0x0605)
 class RemoveAccess(Change[Done]):
-    """Let a machine in no more. NO_ENTRY when there is none of this name; IN_USE while it has a
-    metaserver that is a member of the group."""
+    """Revoke the access of a machine. NO_ENTRY: no machine has this name. IN_USE: the machine runs
+    a metaserver that is a member of the group."""
 
     name: str

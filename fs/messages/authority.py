@@ -6,7 +6,7 @@ from .base import Done, Message, Request, method
 
 OWNER_ROLE = "owner"
 """The role in the ``KeyRecord`` of an identity that has no access record: that of the directory in
-which the cluster was closed, or one from `tidefs access issue`."""
+which the cluster was secured, or one from `tidefs access issue`."""
 KEY_ID_BYTES = 16
 
 
@@ -31,8 +31,8 @@ class Succession(Message):
 
 
 class Trust(Message):
-    """What every process must accept. ``authorities``: their certificates in PEM, oldest first.
-    ``pins``: during a replacement, the key ids of all servers."""
+    """The trust anchors that every process must accept. ``authorities``: their certificates in PEM,
+    oldest first. ``pins``: during a replacement, the key ids of all servers."""
 
     phase: Phase
     authorities: list[bytes]
@@ -40,8 +40,8 @@ class Trust(Message):
 
 
 class Renewal(Message):
-    """``signature``: of ``trust``, by its newest authority. ``successions`` lead to that authority
-    from earlier ones. ``certificate``: the one to use from now on; empty: the present one."""
+    """The reply to Renew. ``signature``: of ``trust``, by its newest authority. ``successions``
+    lead to that authority from earlier ones. ``certificate``: a new certificate, or empty."""
 
     trust: Trust
     signature: bytes
@@ -51,13 +51,13 @@ class Renewal(Message):
 
 @method(0x0C60)
 class Renew(Request[Renewal]):
-    """Report the state of an identity, and ask what it should be. Any metaserver answers, to
-    anybody: a certificate is of no use without its private key.
+    """Report the state of an identity, and request its target state. Every metaserver answers
+    without authentication, because a certificate is useless without its private key.
 
     ``stage``: see ``fs/access/trust.py``. ``proof``: the signature of certificate and stage, by the
-    key of the certificate or of ``sponsor``: the certificate of a metaserver that vouches for the
-    owner identity in its directory.
-    ``wait``: if there is nothing to change, delay the reply until there is, for up to a minute.
+    key of the certificate or of ``sponsor``. ``sponsor``: the certificate of a metaserver that
+    vouches for the owner identity in its directory. ``wait``: delay the reply until there is a
+    change, for up to a minute.
 
     ACCESS_DENIED: the key is not the recorded one. NO_ENTRY: the cluster has no such holder.
     """
@@ -73,7 +73,7 @@ class KeyRecord(Message):
     """The key of one identity, and the ``stage`` that its holder last reported.
 
     ``number``: of the server or the access; for an owner that of its sponsor, or one derived from
-    the key. ``key``: the key id. ``origin``: how the key became known, in words.
+    the key. ``key``: the key id. ``origin``: a description of how the key became known.
     """
 
     role: str
@@ -96,9 +96,9 @@ class Holder(Message):
 
 
 class Replacement(Message):
-    """``generation``: how many replacements were completed. ``tokens``: the machines with unused
-    tokens. ``demoted``: the machines whose metaserver is not a member. ``digest``: of all that an
-    administrator approves."""
+    """The state of a replacement. ``generation``: the number of completed replacements. ``tokens``:
+    the machines with unused tokens. ``demoted``: the machines whose metaserver is not a member.
+    ``digest``: a hash of everything that an administrator approves."""
 
     phase: Phase
     generation: int
@@ -129,7 +129,7 @@ class ReplaceAuthority(Request[Done]):
 
 @method(0x0C63)
 class Readmit(Request[Done]):
-    """Record the key of an identity on the word of an administrator. NO_ENTRY: the cluster has no
+    """Record the key of an identity that an administrator vouches for. NO_ENTRY: the cluster has no
     such holder."""
 
     role: str

@@ -8,7 +8,7 @@ A request has a method number and, as its type parameter, the type of its reply:
 so that the type checker knows that ``await peer.call(Lookup(...))`` returns an ``Entry``.
 
 A later release may add fields at the end, each with a default. A receiver that does not know them
-ignores them (``as_known``). But the first release refuses a message with unknown fields. So the
+ignores them (``as_known``). Release 0.1 rejects a message with unknown fields, however, so the
 last fields are sent only when they differ from their defaults (``as_sent``). Messages within a
 message, and messages in the log, have exactly the known fields.
 """
@@ -40,14 +40,14 @@ M = TypeVar("M", bound=Message)
 
 
 def as_known(kind: type[M], fields: object) -> M:
-    """A received message, without the fields that ``kind`` does not have. MALFORMED."""
+    """Convert received fields to ``kind``, ignoring unknown trailing fields. Raises MALFORMED."""
     if type(fields) is list and len(fields) > len(kind.__struct_fields__):
         fields = fields[: len(kind.__struct_fields__)]
     return convert(kind, fields)
 
 
 def as_sent(message: Message) -> tuple[object, ...]:
-    """The fields to send: the last ones are omitted as long as they have their defaults."""
+    """Return the fields to send, omitting trailing fields that have their default values."""
     fields = msgspec.structs.astuple(message)
     end = len(fields)
     for default in _defaults(type(message)):
@@ -59,8 +59,7 @@ def as_sent(message: Message) -> tuple[object, ...]:
 
 @cache
 def _defaults(kind: type[Message]) -> tuple[object, ...]:
-    """The defaults of the last fields, from the last one on. Those of lists are made anew for each
-    message."""
+    """Return the defaults of the trailing fields, last field first. Factories are called."""
     found = reversed(kind.__struct_defaults__)
     return tuple(one.factory() if hasattr(one, "factory") else one for one in found)
 
@@ -69,7 +68,7 @@ R = TypeVar("R", bound=Message)
 Q = TypeVar("Q", bound="Request[Any]")
 
 METHODS: dict[int, type[Request[Any]]] = {}
-"""All requests of all conversations by method number."""
+"""All request classes by method number."""
 
 
 class Request(Message, Generic[R]):
@@ -79,11 +78,11 @@ class Request(Message, Generic[R]):
 
 
 class Done(Message):
-    """A reply without content: the request was carried out."""
+    """An empty reply: the request succeeded."""
 
 
 class Notice(Request[Done]):
-    """A request without reply, error and deadline. It may be lost.
+    """A one-way message without reply, error or deadline. It may be lost.
 
     See ``Peer.tell``. Errors of its handler are logged.
     """

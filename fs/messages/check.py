@@ -1,7 +1,7 @@
-"""`tidefs fsck` asks metaservers what is wrong (method numbers 0x08..).
+"""The consistency checks that `tidefs fsck` requests (method numbers 0x08..).
 
-All of this is done in parts: a command sends the same request again and again, and says how far it
-is. So no reply is long, and no server has to remember who asks.
+Every check is incremental: the command repeats its request with a cursor. Replies therefore stay
+short, and servers need not track their callers.
 """
 
 from .base import Message, Request, method
@@ -9,8 +9,7 @@ from .chunk import ChunksRead
 
 
 class StateFinding(Message):
-    """Something in the state that is wrong, and what to do about it. ``repairable``: RepairState
-    corrects it."""
+    """An inconsistency in the state, and its remedy. ``repairable``: RepairState corrects it."""
 
     thing: str
     reason: str
@@ -19,10 +18,10 @@ class StateFinding(Message):
 
 
 class StateChecked(Message):
-    """So many ``rows`` of about ``total`` were read so far, and these ``findings`` are new.
+    """The progress of a check: ``rows`` of about ``total`` were read, and ``findings`` are new.
 
-    ``is_over``: that was all, or so many things are wrong that the rest is left for the next
-    time (``is_complete``).
+    ``is_over``: the check has ended. ``is_complete`` is false if it stopped early because of too
+    many findings.
     """
 
     rows: int
@@ -34,11 +33,11 @@ class StateChecked(Message):
 
 @method(0x0804)
 class CheckState(Request[StateChecked]):
-    """Check the whole state of a member, as it is now. Any member answers, after a second at most:
-    ask again until it is over. Otherwise it gives up after half a minute.
+    """Check the whole current state of a member. Any member answers, within a second. Repeat the
+    request until the check is over; the member abandons a check after 30 s without a request.
 
-    ``run`` is a random number: another one begins a new check. ``known``: so many findings of this
-    one have arrived. BUSY while the member checks its state for somebody else.
+    ``run`` is a random number; a different number begins a new check. ``known``: the number of
+    findings already received. BUSY: the member is running a check for another caller.
     """
 
     run: int
@@ -46,25 +45,25 @@ class CheckState(Request[StateChecked]):
 
 
 class StateRepaired(Message):
-    """How many corrections were made. Check again, as more may follow from them."""
+    """The number of corrections. Check again, because corrections can reveal further findings."""
 
     corrections: int
 
 
 @method(0x0805)
 class RepairState(Request[StateRepaired]):
-    """Correct what this check of the leader has found, by entries of the log. What has changed
-    since is left alone. INVALID: it is not the last one, or was begun before this term."""
+    """Correct the findings of the leader's check ``run`` through log entries. Records that have
+    changed since are skipped. INVALID: the check is not the latest, or began before this term."""
 
     run: int
 
 
 class CopiesFound(Message):
-    """The replicas of a chunk, where they are not as they should be.
+    """The replicas of a chunk that does not have the expected replicas.
 
-    ``inode`` 0: no file has this chunk, so all of them are garbage. ``wanted``: how many there
-    should be. ``good``: whole ones on servers that are up. ``away``: on servers that are down.
-    ``useless``: servers that are up and have a damaged or an old one.
+    ``inode`` 0: no file has the chunk, so all replicas are garbage. ``wanted``: the replica count.
+    ``good``: intact replicas on servers that are up. ``away``: replicas on servers that are down.
+    ``useless``: the servers that are up and have a damaged or stale replica.
     """
 
     handle: int
@@ -77,10 +76,11 @@ class CopiesFound(Message):
 
 
 class CopiesChecked(Message):
-    """``chunks`` were looked at, the last one ``after``, and these are not as they should be.
+    """One batch: ``chunks`` were checked, up to handle ``after``, and ``found`` lists the faulty
+    ones.
 
-    ``is_over``: there are no chunks behind these. ``rewritten``: until a recovery is accepted, the
-    inodes of those chunks that the lost history has opened for writing.
+    ``is_over``: no chunks follow. ``rewritten``: until a recovery is accepted, the inodes of the
+    chunks that the lost history opened for writing.
     """
 
     after: int
@@ -92,11 +92,11 @@ class CopiesChecked(Message):
 
 @method(0x0801)
 class CheckCopies(Request[CopiesChecked]):
-    """Compare what chunkservers have with what files need, for the next chunks behind ``after``, or
-    only for ``handles`` if there are any.
+    """Compare the chunkservers' replicas with the files' chunks, for the next chunks after
+    ``after``, or only for ``handles`` if that list is not empty.
 
-    A chunk that is being written or copied may be among them: ask again before you believe it.
-    BUSY while chunkservers still tell a new leader what they have.
+    A chunk that is being written or copied can be a false positive, so confirm each finding with
+    another request. BUSY: the chunkservers are still reporting to a new leader.
     """
 
     after: int
@@ -105,7 +105,7 @@ class CheckCopies(Request[CopiesChecked]):
 
 @method(0x0802)
 class ReadCopies(Request[ChunksRead]):
-    """Have a chunkserver read chunks, and check every byte: see ``ReadAll``. DISCONNECTED: it is
+    """Make a chunkserver read and verify its replicas: see ``ReadAll``. DISCONNECTED: it is
     down."""
 
     server: int
@@ -114,9 +114,11 @@ class ReadCopies(Request[ChunksRead]):
 
 
 class Damages(Message):
-    """(server, handle, offset, inode) of damaged blocks, and the ``number`` of the last one of
-    them. Inode 0: the chunk is in no file any more. ``reported``: up to this number they were in a
-    report to somebody."""
+    """Damaged blocks as (server, handle, offset, inode), and the ``number`` of the last one.
+
+    Inode 0: the chunk no longer belongs to a file. ``reported``: the blocks up to this number have
+    appeared in a report.
+    """
 
     number: int
     blocks: list[tuple[int, int, int, int]]
@@ -125,9 +127,8 @@ class Damages(Message):
 
 @method(0x0803)
 class ListDamage(Request[Damages]):
-    """The damaged blocks that anybody has met after the one with this ``number``, as far as this
-    leader remembers them. -1: none, only the numbers. ``reported``: those up to ``number`` are in a
-    report now."""
+    """List the damaged blocks that this leader has recorded after block ``number``; with -1, return
+    only the numbers. ``reported``: mark the blocks up to ``number`` as reported."""
 
     number: int
     reported: bool = False

@@ -1,14 +1,15 @@
-"""Clients, metaservers and chunkservers about the bytes of chunks.
+"""Messages about chunk data, between clients, metaservers and chunkservers.
 
-A write passes along a chain of replicas (chain replication). The client sends it to the primary.
-The primary assigns the next serial number, forwards the write to the next server in ``chain`` and
-writes the bytes itself, and so on. The acknowledgements return the same way. A replica takes a
-write only at its own version, and only with the serial number that follows its last one. The data
-flow is that of GFS, section 3.2. A small write that is to be synced has a chain of its own to each
-replica, and the serial numbers keep the order there, too. A client that knows the next number may
-send it to each replica itself (`client/servers/direct_write.py`).
+A write passes along a chain of replicas (chain replication). The client sends it to the primary,
+which assigns the next serial number, forwards the write to the next server in ``chain``, and writes
+the data itself; each server does likewise. Acknowledgements return along the chain. A replica
+accepts a write only at its own version, and only with the next serial number. The data flow is that
+of GFS, section 3.2. A small synchronous write is sent to each replica separately, and the serial
+numbers still order it. A client that knows the next number may send the write to each replica
+itself (`client/servers/direct_write.py`).
 
-``capability`` in a request of a client: the one that came with the layout (NO_CAPABILITY).
+``capability`` in a client's request is the capability from the layout. An invalid capability fails
+with NO_CAPABILITY.
 """
 
 from .base import Done, Message, Request, method
@@ -16,10 +17,10 @@ from .places import ServerPlace
 
 
 class ChunkData(Message):
-    """Payload: the bytes. There are fewer than requested where the chunk ends; the rest are zeros.
+    """Payload: the data. It is short where the chunk ends; the rest reads as zeros.
 
-    ``lost``: the newest version at which a crash may have lost bytes of this replica. A copy of the
-    replica lacks the same bytes.
+    ``lost``: the newest version at which a crash may have lost data of this replica. A copy of the
+    replica lacks the same data.
     """
 
     version: int
@@ -28,10 +29,10 @@ class ChunkData(Message):
 
 @method(0x0201)
 class ReadChunk(Request[ChunkData]):
-    """Read bytes of a chunk, checked against their checksums.
+    """Read data of a chunk, verified against its checksums.
 
-    STALE_VERSION: this replica is older than ``version`` (a newer one may answer). NO_CHUNK: it
-    does not exist here. BAD_CHECKSUM: the stored bytes are damaged; ask another replica.
+    STALE_VERSION: the replica is older than ``version`` (a newer replica may answer). NO_CHUNK: the
+    server has no replica. BAD_CHECKSUM: the stored data is damaged; read another replica.
     """
 
     handle: int
@@ -42,25 +43,25 @@ class ReadChunk(Request[ChunkData]):
 
 
 class Written(Message):
-    """All replicas of the chain have the bytes in the page cache. ``serial`` numbers the write."""
+    """All replicas of the chain have the data in the page cache. ``serial`` numbers the write."""
 
     serial: int
 
 
 @method(0x0202)
 class WriteChunk(Request[Written]):
-    """Payload: the bytes for ``offset``, followed by those for more ranges, ``also``: (offset,
-    length) of each. ``serial`` 0: to the primary, which assigns the number.
+    """Write to a chunk. Payload: the data for ``offset``, then the data for each (offset, length)
+    in ``also``. ``serial`` is 0 in a request to the primary, which assigns the number.
 
-    ``create``: the chunk is new; create it if it does not exist. ``fence`` is the highest fencing
-    token of the locks that the session of the writer holds on the file (0: none). FENCED: this
-    replica has seen a higher token at this version; the detail ends with that token, behind its
-    last colon. At an older version FENCED says, instead of STALE_VERSION, that another client has
-    the lock now. By (session, sequence) in the frame header the primary recognises a repetition.
-    REPLICA_FAILED names the servers that failed in its detail, as hexadecimal ids behind the last
-    colon.
+    ``create``: create the chunk if it does not exist. ``sync``: each replica also syncs all writes
+    at this version, as for SyncChunk. ``fence``: the highest fencing token of the locks that the
+    writer's session holds on the file, or 0. The primary recognises a retransmission by the
+    (session, sequence) in the frame header.
 
-    ``sync``: each replica also does what SyncChunk does, for everything written at this version.
+    FENCED: the replica has seen a higher token at this version; that token follows the last colon
+    of the detail. At an older version, FENCED replaces STALE_VERSION if another client holds the
+    lock. REPLICA_FAILED: the hexadecimal ids of the failed servers follow the last colon of the
+    detail.
     """
 
     handle: int
@@ -77,11 +78,11 @@ class WriteChunk(Request[Written]):
 
 @method(0x0203)
 class SyncChunk(Request[Done]):
-    """Sync everything that was written to the chunk on this replica. The client asks each replica.
+    """Sync all writes to the chunk on one replica. The client sends the request to each replica.
 
-    ``since`` is the version at which the oldest of the client's bytes were written (0: no check).
-    OUT_OF_ORDER: the machine has crashed since then and may have lost some of them. NFSv3 has the
-    write verifier for this purpose (RFC 1813, section 3.3.21).
+    ``since``: the version of the client's oldest unsynced write (0: no check). OUT_OF_ORDER: the
+    machine has crashed since then, and may have lost writes. NFSv3 uses the write verifier for this
+    purpose (RFC 1813, section 3.3.21).
     """
 
     handle: int
@@ -91,22 +92,22 @@ class SyncChunk(Request[Done]):
 
 
 class Cloned(Message):
-    """``digest`` is equal on all servers whose clones have equal bytes. They may differ when the
-    source was written to meanwhile; then the clone cannot be used."""
+    """``digest`` is equal on all servers whose clones have equal data. Digests can differ if the
+    source was written meanwhile, and the clone is then unusable."""
 
     digest: int
 
 
 @method(0x0204)
 class CloneChunk(Request[Cloned]):
-    """Make the new chunk ``handle`` from the first ``length`` bytes of another one
-    (copy_file_range(2)).
+    """Create the chunk ``handle`` from the first ``length`` bytes of another (copy_file_range(2)).
 
-    The bytes come from the disk of this server if it is one of ``sources``, otherwise from another
-    source. An existing chunk ``handle`` at ``version`` is replaced. The clone is on stable storage
-    when this returns. Never send it twice at one version: a late one would undo later writes.
-    NO_CHUNK and BAD_CHECKSUM are about the source. STALE_VERSION: the source is outdated,
-    ``handle`` has another version, or a snapshot was made since the grant.
+    The server reads its local replica if it is among ``sources``, and otherwise another source. An
+    existing chunk ``handle`` at ``version`` is replaced. The clone is durable before the reply.
+    Never send the request twice at one version: a late duplicate would undo later writes.
+
+    NO_CHUNK and BAD_CHECKSUM refer to the source. STALE_VERSION: the source is outdated, ``handle``
+    has another version, or a snapshot was created since the grant.
     """
 
     handle: int
@@ -120,8 +121,8 @@ class CloneChunk(Request[Cloned]):
 
 
 class ChunkFile(Message):
-    """Payload: the checksums of the blocks, 8 bytes each in the byte order of the machine; 0: it is
-    a hole (`fs/chunk_blocks.py`). The bytes of the chunk begin at ``start`` in the file."""
+    """The file of a replica, in which the data begins at ``start``. Payload: the block checksums, 8
+    bytes each in native byte order, with 0 for a hole (`fs/chunk_blocks.py`)."""
 
     path: str
     start: int
@@ -130,11 +131,11 @@ class ChunkFile(Message):
 
 @method(0x0205)
 class LocateChunk(Request[ChunkFile]):
-    """Ask a chunkserver on this machine where the file of a chunk is, to read it without the
-    server, as HDFS's short-circuit local reads do.
+    """Request the path of a replica from a chunkserver on the same machine, in order to read the
+    file directly, like the short-circuit local reads of HDFS.
 
-    The answer holds until somebody writes to the chunk. Blocks with bytes that are only in the
-    journal at the moment do not match their checksums: they are read from the server.
+    The reply is valid until the chunk is written. A block whose data is still only in the journal
+    does not match its checksum, and must be read through the server.
     """
 
     handle: int
@@ -151,9 +152,9 @@ class BlockSums(Message):
 
 @method(0x0206)
 class GetBlockSums(Request[BlockSums]):
-    """A chunkserver that has fetched a chunk while it was written (FetchAhead) asks what has
-    changed since. Nobody may write it at ``version``. NO_CHUNK; STALE_VERSION when this replica has
-    another version."""
+    """Request the block checksums, from which a chunkserver finds the changes since its FetchAhead.
+    The chunk must not be writable at ``version``. NO_CHUNK; STALE_VERSION: the replica has another
+    version."""
 
     handle: int
     version: int
@@ -161,10 +162,10 @@ class GetBlockSums(Request[BlockSums]):
 
 @method(0x0B00)
 class GetFingerprints(Request[Done]):
-    """Cut a range of a chunk into segments by their content. Payload of the reply: the length and
-    the fingerprint of each (`fs/fingerprints.py`). The last one ends with the range or the chunk.
+    """Split a range of a chunk into content-defined segments. Payload of the reply: the length and
+    fingerprint of each (`fs/fingerprints.py`). The last segment ends with the range or the chunk.
 
-    Errors as for ReadChunk. NOT_SUPPORTED: the server lacks the library that cuts.
+    Errors as for ReadChunk. NOT_SUPPORTED: the server lacks pyfastcdc.
     """
 
     handle: int
@@ -183,7 +184,7 @@ class ChunkRanges(Message):
 
 @method(0x0B01)
 class GetChunkRanges(Request[ChunkRanges]):
-    """Ask where a chunk has holes. Errors as for ReadChunk."""
+    """Request the ranges of a chunk that are not holes. Errors as for ReadChunk."""
 
     handle: int
     version: int
@@ -191,7 +192,7 @@ class GetChunkRanges(Request[ChunkRanges]):
 
 
 class ChunkSource(Message):
-    """A chunk that is read, at this version or a newer one."""
+    """A source chunk for AssembleChunk, which is read at this version or a newer one."""
 
     handle: int
     version: int
@@ -200,8 +201,8 @@ class ChunkSource(Message):
 
 
 class ChunkPart(Message):
-    """``length`` bytes at ``offset`` of a new chunk are at ``source_offset`` of the source with the
-    index ``source``."""
+    """One range of an assembled chunk: ``length`` bytes at ``offset``, copied from
+    ``source_offset`` of the source with the index ``source``."""
 
     offset: int
     length: int
@@ -211,11 +212,11 @@ class ChunkPart(Message):
 
 @method(0x0B02)
 class AssembleChunk(Request[Done]):
-    """Make the new chunk ``handle`` from ``parts`` of other chunks, in ascending order, with holes
-    between them. Otherwise as CloneChunk; never send it twice at one version.
+    """Create the chunk ``handle`` from ``parts`` of other chunks, in ascending order, with holes
+    between them. Otherwise like CloneChunk; never send it twice at one version.
 
-    ``digest``: XXH3-128 with ``seed`` of the bytes of all parts. LAYOUT_CHANGED: the sources have
-    other bytes, and no chunk was made.
+    ``digest``: the XXH3-128, with ``seed``, of the data of all parts. LAYOUT_CHANGED: the sources
+    have other data, and no chunk was created.
     """
 
     handle: int
@@ -232,9 +233,9 @@ class AssembleChunk(Request[Done]):
 
 @method(0x0220)
 class SetVersion(Request[Done]):
-    """Store a new version of a chunk, durably: this is the write grant.
+    """Store a new version of a chunk durably. This is the write grant.
 
-    With ``cut`` (otherwise -1) the chunk is also truncated there. STALE_VERSION: this replica is
+    Unless ``cut`` is -1, the chunk is also truncated at that offset. STALE_VERSION: the replica is
     older than ``version_min`` or newer than ``version``. NO_CHUNK: it does not exist.
     """
 
@@ -263,8 +264,8 @@ class CopyChunk(Request[Done]):
 
 @method(0x0226)
 class FetchAhead(Request[Done]):
-    """Fetch a chunk from one of the sources, no faster than ``bytes_per_s``, while it may be
-    written. A CopyChunk that follows soon fetches only what has changed since."""
+    """Prefetch a chunk from one of the sources, at up to ``bytes_per_s``, while it stays writable.
+    A CopyChunk that follows soon fetches only the blocks that have changed since."""
 
     handle: int
     sources: list[ServerPlace]
@@ -272,15 +273,15 @@ class FetchAhead(Request[Done]):
 
 
 class ChunkDigest(Message):
-    """Equal for equal bytes; almost never equal for different ones."""
+    """A checksum of a chunk: equal for equal data, and almost never equal for different data."""
 
     digest: int
 
 
 @method(0x0223)
 class DigestChunk(Request[ChunkDigest]):
-    """A checksum of the bytes of a chunk, which nobody may write meanwhile. NO_CHUNK; STALE_VERSION
-    when this replica is older than ``version``."""
+    """Request a checksum of a chunk's data, which must not be written meanwhile. NO_CHUNK;
+    STALE_VERSION: the replica is older than ``version``."""
 
     handle: int
     version: int
@@ -296,20 +297,20 @@ class Keys(Message):
 
 @method(0x0224)
 class SetKeys(Request[Done]):
-    """From now on only these count. Capabilities of the ``retired`` keys, which are from before a
-    snapshot, allow no write."""
+    """Replace the capability keys. Capabilities under the ``retired`` keys, which predate a
+    snapshot, allow no writes."""
 
     keys: Keys
     retired: tuple[bytes, ...] = ()
 
 
 class ChunksRead(Message):
-    """What was read: ``chunks`` of them, the last one ``after``, and so many bytes of the
-    ``stored_bytes`` of this server.
+    """One batch of ReadAll: ``chunks`` replicas were read, up to handle ``after``. They hold
+    ``read_bytes`` of the server's ``stored_bytes``.
 
     ``damaged``: (handle, version, offset) of each block that does not match its checksum; the
-    offset of a damaged header is negative. ``unread``: (handle, reason) of chunks that could not be
-    read. ``is_over``: there are no chunks behind these.
+    offset of a damaged header is negative. ``unread``: (handle, reason) of each unreadable chunk.
+    ``is_over``: no chunks follow.
     """
 
     after: int
@@ -323,8 +324,8 @@ class ChunksRead(Message):
 
 @method(0x0225)
 class ReadAll(Request[ChunksRead]):
-    """Read chunks with handles above ``after``, in order, and check every byte; for about a second.
-    Damage is reported as always. ``only``: none but these, if there are any."""
+    """Read and verify the chunks with handles above ``after``, in order, for about a second. Damage
+    is also reported through ReportBad. ``only``, unless empty, selects the chunks."""
 
     after: int
     only: tuple[int, ...] = ()
@@ -335,8 +336,7 @@ class ReadAll(Request[ChunksRead]):
 
 @method(0x0230)
 class SetWriteFloor(Request[Done]):
-    """Take no more writes to chunks at this version or an older one: see
-    `chunkserver/write_floor.py`."""
+    """Refuse all writes at or below this chunk version: see `chunkserver/write_floor.py`."""
 
     version: int
 
@@ -354,7 +354,7 @@ class Registered(Message):
 
 @method(0x0240)
 class Register(Request[Registered]):
-    """A chunkserver has started. ReportChunks about its chunks follow. ``labels``: see
+    """Register a chunkserver with the leader. ReportChunks requests follow. ``labels``: see
     `fs/labels.py`."""
 
     place: ServerPlace
@@ -382,7 +382,7 @@ class ReportChunks(Request[Done]):
 
 @method(0x0242)
 class Heartbeat(Request[Done]):
-    """The server is alive, and has this much space. ``wall_ns``: its time of day; 0: not sent."""
+    """Report that the server is alive, and its space. ``wall_ns``: its wall clock; 0: not sent."""
 
     total_bytes: int
     free_bytes: int
@@ -391,8 +391,8 @@ class Heartbeat(Request[Done]):
 
 @method(0x0243)
 class ReportBad(Request[Done]):
-    """The block at ``offset`` of this replica is damaged, and those that begin at ``others``. A
-    read or the scrub found them. All are in one message, as the replica is replaced soon."""
+    """Report the damaged blocks, at ``offset`` and ``others``, that a read or the scrub found in a
+    replica. One message lists them all, because the replica is replaced soon afterwards."""
 
     handle: int
     version: int

@@ -6,9 +6,9 @@ UP, DOWN, REPORTING = "up", "down", "reporting"
 
 
 class Chunkserver(Message):
-    """One chunkserver as the leader sees it. ``state``: UP, DOWN, or REPORTING: it has not told yet
-    which replicas it has. ``chunks``: so many are known. ``draining``: they are to be moved to
-    others."""
+    """One chunkserver as the leader sees it. ``state``: UP, DOWN, or REPORTING while its list of
+    replicas is incomplete. ``chunks``: the number of known replicas. ``draining``: its replicas are
+    being moved to other servers."""
 
     server: int
     host: str
@@ -21,8 +21,8 @@ class Chunkserver(Message):
 
 
 class Chunkservers(Message):
-    """All of them, by id. ``domain_label``: which label keeps copies apart. ``obstacle``: why those
-    that are to be emptied cannot be; empty: nothing is in the way."""
+    """All chunkservers, by id. ``domain_label``: the label that defines the failure domains.
+    ``obstacle``: why a drain cannot complete, or empty."""
 
     servers: list[Chunkserver]
     domain_label: str
@@ -31,14 +31,14 @@ class Chunkservers(Message):
 
 @method(0x0901)
 class ListChunkservers(Request[Chunkservers]):
-    """All chunkservers with their labels and their use."""
+    """List all chunkservers with their labels and their usage."""
 
 
 @method(0x0902)
 class DrainChunkservers(Request[Done]):
-    """Move all replicas of these to others, from now on until ``undo``. The cluster remembers it.
+    """Move all replicas off these servers; ``undo`` cancels the drain. The setting is persistent.
 
-    IN_USE says why that could not end: there is no room, or there would be too few servers.
+    IN_USE: the drain could not complete, for lack of space or of servers.
     """
 
     servers: list[int]
@@ -47,11 +47,10 @@ class DrainChunkservers(Request[Done]):
 
 @method(0x0903)
 class ForgetChunkservers(Request[Done]):
-    """These are gone for good. ``check_only``: only say whether that is possible, also while they
-    still run.
+    """Remove these servers from the cluster permanently. ``check_only``: only check whether that is
+    possible, even while they are running.
 
-    IN_USE: one of them runs and is not empty; or it has, or may have, the last copy of
-    something.
+    IN_USE: a server is running and not empty, or may have the last replica of a chunk.
     """
 
     servers: list[int]

@@ -3,7 +3,7 @@
 from .base import Done, Message, Request, method
 
 CLIENTS_LISTED_MAX = 200
-"""In one reply: it fits a frame, and the leader builds it in a few milliseconds."""
+"""The most sessions in one reply, which then fits a frame and takes a few milliseconds to build."""
 
 
 class ClientSession(Message):
@@ -47,8 +47,8 @@ class ListClients(Request[ClientSessions]):
 
 @method(0x0C11)
 class EvictClient(Request[Done]):
-    """Refuse a session from now on, and close its connection. The session ends when its client has
-    given it up, at the latest with its lease. A session that has ended is no error.
+    """Refuse all further requests of a session, and close its connection. The session ends when its
+    client abandons it, or when its session lease expires. An ended session is not an error.
 
     Only this leader knows of the eviction: repeat the request until ``ListClients`` omits the
     session.

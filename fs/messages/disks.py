@@ -10,7 +10,7 @@ OK, DRAINING, FAILED = "ok", "draining", "failed"
 ADD, DRAIN, UNDO_DRAIN, REMOVE = "add", "drain", "undo-drain", "remove"
 
 DISKS_MAX = 128
-"""Of one chunkserver."""
+"""The maximum number of disks of one chunkserver."""
 PATH_MAX_BYTES = 1024
 
 
@@ -36,8 +36,8 @@ class Disks(Message):
 
 
 class ServerDisks(Message):
-    """The disks of a chunkserver; if it is not ``up``, as last reported, or none. ``error``: why a
-    chunkserver that is up did not list them."""
+    """The disks of a chunkserver. If it is not ``up``, the list is its last report, or empty.
+    ``error``: why a chunkserver that is up did not list its disks."""
 
     server: int
     host: str
@@ -86,10 +86,10 @@ class GetDisks(Request[Disks]):
 
 @method(0x0C53)
 class ApplyToDisk(Request[Disks]):
-    """The change is on stable storage when this returns; a drain continues in the background.
+    """Apply an action to a disk, durably before the reply. A drain continues in the background.
 
     FOREIGN_FOLDER: the directory cannot be a disk. IN_USE: another process uses it, or the disk
-    cannot be drained or removed. INVALID: the path is not valid, or not that of a disk.
+    cannot be drained or removed. INVALID: the path is invalid, or not that of a disk.
     """
 
     action: str

@@ -32,7 +32,7 @@ class Welcome(Message):
 
 
 class Refusal(Message):
-    """Sent instead of Welcome, or as the last frame before a connection is closed: the reason."""
+    """The reason for a refusal, sent instead of Welcome or as the last frame of a connection."""
 
     code: int
     detail: str

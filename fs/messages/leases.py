@@ -1,20 +1,19 @@
-"""Promises: what a metaserver said about an inode is valid until it is recalled.
+"""Leases: a session's cached information about an inode is valid until the leader recalls it.
 
 The callbacks of AFS (Howard et al. 1988), the delegations of NFSv4 (RFC 8881, section 10) and the
-leases of Gray and Cheriton (1989) are one mechanism here: a *promise* to a session about an inode
-with its attributes, names and bytes. A reply with ``leased`` makes a *shared* promise for each
-inode in it. Before anything about the inode changes, every other session with a promise has
-answered a ``Recall``, or has ended. So a promise lasts at most as long as the lease of the session,
-whatever the network does, and a client that cannot renew its lease stops using the promise first.
+leases of Gray and Cheriton (1989) are one mechanism here: a *lease* of a session on an inode, with
+its attributes, entries and data. A reply with ``leased`` grants a shared lease on each inode in it.
+Before an inode changes, every other session with a lease on it has answered a ``Recall`` or has
+ended. A lease therefore never outlasts the session lease, whatever the network does, and a client
+that cannot renew its session lease stops using its leases first.
 
-``Claim`` makes an *exclusive* promise: no other session has a promise for the inode, and requests
-of others wait until the holder has answered a recall. So the holder may keep changes to itself for
-a while.
+``Claim`` acquires a *write lease*: no other session has a lease on the inode, and their requests
+wait until the holder has answered a recall. The holder may therefore buffer changes.
 
-Promises are in the memory of the leader, and belong to the connection of a session. On a new
-connection the session has only the exclusive promises that it names (``ResumeSession.claims``),
-because others must not see a part of what it is writing. A new leader makes no change and no
-promise before every session that may have promises of its predecessor has resumed or ended.
+Leases are held in the leader's memory, and belong to the connection of a session. On a new
+connection, a session retains only the write leases that it reclaims (``ResumeSession.claims``),
+because other clients must not see its partial writes. A new leader applies no change and grants no
+lease until every session that may hold leases from its predecessor has resumed or ended.
 """
 
 import msgspec
@@ -26,19 +25,19 @@ from .meta import Node
 
 @method(0x0170)
 class Recall(Request[Done]):
-    """Metaserver to client: give up the promises for these inodes.
+    """Metaserver to client: release the leases on these inodes.
 
-    The client answers when neither it nor its kernel uses cached information about them any more,
-    and when its changes to them are committed. BUSY: this takes long and continues; ask again.
-    Later replies about these inodes make new promises. See also ``quotas.BUDGETS``.
+    The client replies once neither it nor its kernel uses cached information about the inodes, and
+    its changes to them are committed. BUSY: the recall is still in progress; repeat the request.
+    Later replies about these inodes grant new leases. See also ``quotas.BUDGETS``.
     """
 
     inodes: list[int]
 
 
 class Scope(Message):
-    """What a client must know to change an inode in advance: its volume, and the kinds of owners
-    (``quotas.OwnerKind``) for which it needs budgets there. Valid with the exclusive promise."""
+    """The information that a client needs to buffer changes to an inode: its volume, and the kinds
+    of owners (``quotas.OwnerKind``) that require budgets there. Valid during the write lease."""
 
     volume: int
     quotas: list[int]
@@ -53,10 +52,10 @@ class Claimed(Node):
 
 @method(0x0171)
 class Claim(Request[Claimed]):
-    """Request an exclusive promise. Without ``leased`` in the reply, ask again later.
+    """Request a write lease. If the reply lacks ``leased``, retry later.
 
-    ``scoped``: the client observes a ``Scope``. For other clients every inode is ``limited`` that
-    is outside the root volume or under a quota.
+    ``scoped``: the client honours a ``Scope``. For other clients, every inode outside the root
+    volume or under a quota is ``limited``.
     """
 
     inode: int
@@ -72,8 +71,8 @@ class Nodes(Message):
 
 
 class Contents(Message):
-    """Small files with their content. The payload has their bytes, one file after the other, with
-    ``lengths`` of each. The rest of a file is zeros."""
+    """Small files with their content. The payload is their concatenated data, with the given
+    ``lengths``. The rest of each file is zeros."""
 
     attributes: list[Attributes]
     lengths: list[int]
@@ -82,19 +81,19 @@ class Contents(Message):
 
 @method(0x0174)
 class GetContents(Request[Contents]):
-    """The content of these files, as far as it is stored in their inodes and can be promised at
-    once. At most CONTENTS_MAX."""
+    """Read those of the files whose data is inline and that can be leased immediately. At most
+    CONTENTS_MAX."""
 
     inodes: list[int]
 
 
 @method(0x0173)
 class ClaimFree(Request[Nodes]):
-    """Request exclusive promises for those of these inodes that no other session uses.
+    """Request write leases on those of the inodes that no other session uses.
 
-    It takes effect at once and recalls nothing. At most CONFIRMED_MAX. If the reply says
-    ``leased``, it has the attributes of the inodes that were promised. Inodes that a Claim with
-    the same ``scoped`` would call ``limited`` are omitted.
+    The request takes effect immediately and recalls nothing. At most CONFIRMED_MAX. A reply with
+    ``leased`` has the attributes of the leased inodes. Inodes that a Claim with the same ``scoped``
+    would mark as ``limited`` are omitted.
     """
 
     inodes: list[int]
@@ -103,26 +102,26 @@ class ClaimFree(Request[Nodes]):
 
 @method(0x0172)
 class Confirm(Request[Nodes]):
-    """Renew the promises for these inodes, with their current attributes.
+    """Renew the leases on these inodes, and return their current attributes.
 
-    It is for a session that had the promises on another connection, or knows the inodes from an
-    earlier mount. At most CONFIRMED_MAX. Deleted inodes, and those that cannot be promised at once,
-    are omitted.
+    A session sends this request for inodes that it leased on another connection, or cached in an
+    earlier mount. At most CONFIRMED_MAX. Deleted inodes, and inodes that cannot be leased
+    immediately, are omitted.
     """
 
     inodes: list[int]
 
 
 class Downgraded(Message):
-    """``kept``: the inodes that stay promised exclusively, as far as they were."""
+    """``kept``: the inodes on which the client retains any write lease that it held."""
 
     kept: list[int]
 
 
 @method(0x0175)
 class Downgrade(Request[Downgraded]):
-    """Metaserver to client: exclusive promises that are not in use are shared ones from now on.
+    """Metaserver to client: convert all idle write leases to shared leases.
 
-    It comes before a snapshot. So a mount that has made many files keeps its caches, and only what
-    it is working on must be recalled.
+    The leader sends this request before a snapshot. A mount that has created many files thus
+    retains its caches, and only the leases in active use must be recalled.
     """

@@ -2,8 +2,8 @@
 
 A lock lasts until it is released or its session ends. A request that must wait gets a *ticket* at
 once, and occupies no slot. The leader sends ``LocksGranted`` when the lock is granted. That notice
-may be lost, so the client also asks (``GetSessionLocks``): after each new connection, and from time
-to time.
+may be lost, so the client also polls (``GetSessionLocks``), after each new connection and
+periodically.
 
 Each grant has a *fencing token*: the log index of the entry that granted it (a sequencer in Chubby,
 section 2.4). Writes carry it, and a chunkserver refuses a token that is older than one it has seen.
@@ -26,11 +26,11 @@ class LockKind(IntEnum):
     """flock(2): always the whole file. As flock(2) says, a conversion first releases the old lock.
     Deadlocks are not detected, as on any Unix."""
     APPEND = 3
-    """Used by TideFS itself: the turn to append, which makes O_APPEND atomic between machines."""
+    """The append lock, which TideFS uses internally to make O_APPEND atomic across mounts."""
 
 
 class LockAnswer(Message):
-    """``token``: that of the grant. 0: the request waits with ``ticket``, first come, first served.
+    """``token``: the fencing token of the grant, or 0 if the request is queued with ``ticket``.
 
     ``attributes`` are those of the file at that moment. ``after_loss``: a session that held an
     exclusive lock on this file expired, and may still write. Before the new holder gets the lock,

@@ -1,9 +1,9 @@
 """Client to metaserver: files and directories, sessions, layouts.
 
 Requests derived from ``Change`` are mutations. They carry (session, slot, sequence) in the frame
-header, and each becomes one entry of the operation log. A repetition gets the first reply. All
+header, and each becomes one entry of the operation log. A retransmission gets the first reply. All
 other requests are answered from the state and change nothing. A payload, if there is one, is sent
-raw behind the header and described in the docstring.
+raw after the header and described in the docstring.
 """
 
 from enum import IntFlag
@@ -21,7 +21,7 @@ R = TypeVar("R", bound=Message)
 
 
 class Change(Request[R]):
-    """A mutation: carried out exactly once, logged, and durable before the reply."""
+    """A mutation: applied exactly once, logged, and durable before the reply."""
 
 
 # --- replies ---------------------------------------------------------------------------------
@@ -41,7 +41,7 @@ class Entry(Message):
 
 class Node(Message):
     """One inode. ``limited``, in the reply to a Claim: the client cannot predict the result of a
-    change. So changes must be requested, not made in advance."""
+    change, so it must send changes synchronously instead of buffering them."""
 
     attributes: Attributes
     leased: bool = False
@@ -55,7 +55,7 @@ class Target(Message):
 
 
 class DirectoryEntry(Message):
-    """One entry of a listing. A listing can be continued behind ``cookie`` at any later time."""
+    """One entry of a listing. A listing can be continued after ``cookie`` at any later time."""
 
     name: bytes
     cookie: int
@@ -92,10 +92,10 @@ class Content(Message):
 
 
 class Layout(Message):
-    """The existing chunks of a file in the requested range. Missing ones are holes.
+    """The existing chunks of a file in the requested range. Missing chunks are holes.
 
-    ``capabilities``: what lets the client use each of them (`fs/access/capabilities.py`). There are
-    none if everybody may.
+    ``capabilities``: one for each chunk (`fs/access/capabilities.py`); none in an unsecured
+    cluster.
     """
 
     attributes: Attributes
@@ -104,10 +104,10 @@ class Layout(Message):
 
 
 class Extents(Message):
-    """The ranges (start, end) in which a file has stored bytes, in order; between them are holes.
+    """The ranges (start, end) in which a file has stored data, in order, with holes between them.
 
-    ``until``: what follows was not examined; the size of the file when all of it was. ``inline``:
-    the bytes are in the inode.
+    ``until``: the end of the examined range, which is the file size if the scan is complete.
+    ``inline``: the data is stored in the inode.
     """
 
     attributes: Attributes
@@ -117,8 +117,8 @@ class Extents(Message):
 
 
 class Space(Message):
-    """The result of statfs: bytes of one copy, and inodes. ``free_inodes`` -1: limited only by the
-    space. ``by_quota``: the free bytes are limited by a quota."""
+    """The result of statfs, in bytes of one replica and in inodes. ``free_inodes`` -1: limited only
+    by the space. ``by_quota``: a quota limits the free bytes."""
 
     total_bytes: int
     free_bytes: int
@@ -126,7 +126,7 @@ class Space(Message):
     free_inodes: int = -1
     by_quota: bool = False
     grows_soon: bool = False
-    """Deleted files are about to give their room back."""
+    """The space of deleted files is about to be freed."""
 
 
 class SessionOpened(Message):
@@ -181,8 +181,8 @@ class ServerStatus(Message):
 
 
 class Status(Message):
-    """The cluster as the leader sees it. ``problems`` are sentences for people; ``notes`` are
-    sentences that need no action."""
+    """The cluster as the leader sees it. ``problems`` and ``notes`` are human-readable messages;
+    notes require no action."""
 
     cluster: str
     term: int
@@ -199,7 +199,7 @@ class Status(Message):
     locks_waiting: int = 0
     notes: list[str] = msgspec.field(default_factory=list)
     snapshot_bytes: int = 0
-    """Data that only snapshots have. Like the next field, it is not part of ``stored_bytes``."""
+    """Data that only snapshots hold. Like ``trash_bytes``, it is not part of ``stored_bytes``."""
     trash_bytes: int = 0
     alerts: list[Alert] = msgspec.field(default_factory=list)
     """The findings of the health checks. Each is also a sentence in ``problems`` or ``notes``."""
@@ -212,7 +212,7 @@ class Status(Message):
 
 @method(0x0101)
 class Lookup(Request[Entry]):
-    """The inode ``name`` in a directory. ``.`` and ``..`` work (.. of the root is the root)."""
+    """Look up ``name`` in a directory. ``.`` and ``..`` work; ``..`` of the root is the root."""
 
     parent: int
     name: bytes
@@ -234,10 +234,11 @@ class ReadLink(Request[Target]):
 
 @method(0x0104)
 class ReadDirectory(Request[Listing]):
-    """At most ``count_max`` entries behind ``cookie`` (0: from the start), without . and ..
+    """Read at most ``count_max`` entries after ``cookie`` (0: from the start), without ``.`` and
+    ``..``.
 
-    ``unhindered``: WOULD_BLOCK if another session holds one of them exclusively. Its changes, which
-    the asker may not need, are then left where they are.
+    ``unhindered``: fail with WOULD_BLOCK if another session has a write lease on one of the
+    entries. This avoids recalling changes that the caller may not need.
     """
 
     inode: int
@@ -269,18 +270,18 @@ class GetSpace(Request[Space]):
 
     inode: int = ROOT
     was_refused: bool = False
-    """A write has just got NO_SPACE: the reply has ``grows_soon``."""
+    """A write has just failed with NO_SPACE, so the reply must compute ``grows_soon``."""
     without_quotas: bool = False
-    """The bytes in the reply are those of the cluster."""
+    """Report the space of the cluster, ignoring quotas."""
 
 
 @method(0x0108)
 class Open(Request[Content]):
-    """Open a file: its attributes and, if it is small, its bytes (payload).
+    """Open a file, and return its attributes and, if it is small, its data (payload).
 
-    The leader remembers which sessions have it open, so that an unlinked file exists until
-    ``Release`` or the end of the session. With the current ``known_data_version`` (otherwise 0) the
-    payload is empty, because the client has the bytes.
+    The leader tracks which sessions have the file open, so that an unlinked file exists until
+    ``Release`` or the end of the session. If ``known_data_version`` (0: none) is current, the
+    payload is empty, because the client has the data.
     """
 
     inode: int
@@ -297,18 +298,18 @@ class GetContent(Request[Content]):
 
 @method(0x010A)
 class Release(Request[Done]):
-    """The session has these inodes no longer open."""
+    """Report that the session has closed these inodes."""
 
     inodes: list[int]
 
 
 @method(0x0A00)
 class KeepUpload(Request[Node]):
-    """Keep a staging file for UPLOAD_KEPT_MS from now, also when no session has it open.
+    """Retain a staging file for UPLOAD_KEPT_MS from now, even while no session has it open.
 
-    INVALID unless the file has no name, and is open in this session or kept for this machine.
+    INVALID unless the file has no name, and is open in this session or retained for this machine.
     Afterwards it is open in this session. The list is only in the leader's memory. An empty file is
-    not kept, so the source of a Publish is deleted when it is closed.
+    not retained, so the source of a Publish is deleted when it is closed.
     """
 
     inode: int
@@ -316,7 +317,7 @@ class KeepUpload(Request[Node]):
 
 @method(0x0A01)
 class DiscardUpload(Request[Done]):
-    """Stop keeping a staging file of this machine. Other inodes are ignored."""
+    """Stop retaining a staging file of this machine. Other inodes are ignored."""
 
     inode: int
 
@@ -341,13 +342,14 @@ class GetLayout(Request[Layout]):
 
 @method(0x010C)
 class ReportFailure(Request[Done]):
-    """A write or sync at ``version`` failed on these servers: the next grant omits them.
+    """Report that a write or sync at ``version`` failed on these servers. The next grant omits
+    them.
 
-    Without servers, the session gives back a chunk that it reserved and did not commit. Its bytes
-    are garbage, and another chunk is reserved when one is needed.
+    With no servers, the session releases a chunk that it reserved and did not commit. The chunk's
+    data is garbage, and another chunk is reserved when needed.
 
-    ``capability``: the one to write the chunk. NO_CAPABILITY when a machine with limited access
-    does not have it.
+    ``capability``: the chunk's write capability. NO_CAPABILITY: a machine with limited access did
+    not present it.
     """
 
     handle: int
@@ -364,7 +366,7 @@ class GetStatus(Request[Status]):
 # --- compound (NFSv4, RFC 8881 section 2.3) --------------------------------------------------
 
 CURRENT = 0
-"""Stands for the inode in the reply of the step before, in a compound."""
+"""In a compound, stands for the inode in the reply of the previous step."""
 
 
 class Step(Message):
@@ -390,14 +392,14 @@ class Compounded(Message):
 
 @method(0x010E)
 class Compound(Request[Compounded]):
-    """Steps that are done in order until one fails. At most one is a Change; none has a payload."""
+    """Execute steps in order until one fails. At most one is a Change; none has a payload."""
 
     steps: list[Step]
 
 
 @method(0x010F)
 class GetExtents(Request[Extents]):
-    """Where a file has stored bytes, from ``offset`` on (lseek(2), SEEK_DATA and SEEK_HOLE). The
+    """Find the data ranges of a file from ``offset`` on (lseek(2), SEEK_DATA and SEEK_HOLE). The
     metaserver knows only whole chunks."""
 
     inode: int
@@ -409,9 +411,9 @@ class GetExtents(Request[Extents]):
 
 @method(0x0120)
 class OpenSession(Request[SessionOpened]):
-    """Open a session, which is replicated. ``nonce`` (16 random bytes) makes a repetition harmless.
+    """Open a replicated session. ``nonce`` (16 random bytes) makes a retransmission harmless.
 
-    ``leases``: the client accepts promises and answers each ``Recall``.
+    ``leases``: the client accepts leases and answers each ``Recall``.
     """
 
     nonce: bytes
@@ -422,10 +424,10 @@ class OpenSession(Request[SessionOpened]):
 
 @method(0x0121)
 class ResumeSession(Request[Alive]):
-    """After a reconnect or a restart of the server: what this session still has.
+    """Resume a session after a reconnect or a server restart, listing the state that it holds.
 
-    ``more``: the list does not fit into one message, and the next one follows on the same
-    connection; the last message resumes the session. SESSION_EXPIRED when it has ended.
+    ``more``: the lists continue in another message on the same connection; the last message resumes
+    the session. SESSION_EXPIRED: the session has ended.
     """
 
     session: int
@@ -433,12 +435,12 @@ class ResumeSession(Request[Alive]):
     reserved: list[tuple[int, int, int]]  # inode, chunk index, handle
     more: bool = False
     claims: list[int] = msgspec.field(default_factory=list)
-    """Inodes that it holds exclusively (see `leases.py`) and is writing to: it keeps them."""
+    """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
 
 
 @method(0x0122)
 class KeepAlive(Request[Alive]):
-    """Renew the lease of the session."""
+    """Renew the session lease."""
 
     session: int
 
@@ -575,7 +577,7 @@ class XattrFlags(IntFlag):
 @method(0x0148)
 class SetXattr(Change[Node]):
     """Set an extended attribute or an access control list (see `fs/acl.py`). INVALID: the list is
-    not valid. A list changes the mode, and one that says no more than a mode is not stored.
+    not valid. A list changes the mode, and one that is equivalent to a mode is not stored.
 
     ``kill_set_group_id``: the caller sets an access control list and is not in the group, so that
     bit is removed (linux/fuse.h, FUSE_SETXATTR_ACL_KILL_SGID).
@@ -597,7 +599,7 @@ class RemoveXattr(Change[Node]):
 
 
 class Patch(Message):
-    """New bytes of a range in an inline file; they are a part of the payload."""
+    """A range of new data in an inline file. The data is part of the payload."""
 
     offset: int
     length: int
@@ -629,9 +631,9 @@ class Commit(Change[Node]):
     LAYOUT_CHANGED has one of these reasons: there are ``patches``, but the file has chunks or would
     exceed the inline limit. There are ``chunks`` for an inline file with another data version than
     ``inline_base`` (the version whose bytes the client copied into them; 0: the file was never
-    inline for it). An index has another handle now. A truncation has dropped or cut a chunk after
-    it was written. Or ``data_changed`` is set, and the file has no chunk any more. Then fetch the
-    file and its layout again, and repeat the flush.
+    inline for it). An index has another handle now. A truncation has dropped or shortened a chunk
+    after it was written. Or ``data_changed`` is set, and the file has no chunk any more. Then fetch
+    the file and its layout again, and repeat the flush.
     """
 
     inode: int
@@ -666,7 +668,7 @@ class Punch(Change[Node]):
 
     The metaserver clears bytes in the inode, and drops chunks that are completely in the range. The
     client writes zeros to chunks that are partly in it. If the range reaches the end of the file,
-    the chunk in which it begins is cut there instead, as by a truncation. The size of the file
+    the chunk in which it begins is truncated there instead. The size of the file
     stays, unless ``size`` is larger, as in a Commit. The mtime always changes.
     """
 
@@ -677,7 +679,8 @@ class Punch(Change[Node]):
 
 
 class Reading(Message):
-    """An inode was read at ``atime_ns``; the client knew its state ``change``."""
+    """An atime update: the inode was read at ``atime_ns``, when its change counter was
+    ``change``."""
 
     inode: int
     change: int
@@ -686,8 +689,8 @@ class Reading(Message):
 
 @method(0x014D)
 class NoteReadings(Change[Done]):
-    """These inodes were read: advance their atime, unless they were changed since then, because
-    that change may have set it. At most READINGS_MAX. This changes neither ctime nor ``change``."""
+    """Advance the atime of these inodes, except those that have changed since the read, because the
+    change may have set the atime. At most READINGS_MAX. Updates neither ctime nor ``change``."""
 
     readings: list[Reading]
 

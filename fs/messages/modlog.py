@@ -1,14 +1,14 @@
-"""The client modify log: changes that a client has already made, and reports later.
+"""The write-back log: changes that a client has already made locally, and reports later.
 
 This is the client modify log of Coda with its reintegration (Kistler and Satyanarayanan 1992,
-section 4.4), for connected clients. A client that holds a directory exclusively (see `leases.py`)
-may change it without asking the server, because another client can see the directory only after the
-holder has given it up. The client logs its changes, and sends them in batches in their original
-order.
+section 4.4), applied to connected clients. A client with a write lease on a directory (see
+`leases.py`) may change it without a request, because another client can see the directory only
+after the lease is released. The client logs its changes, and sends them in batches in their
+original order.
 
 A log belongs to a client and outlives its sessions. Each batch has a number and is applied once,
-whatever happened to the session that first sent it. With a log the client gets a range of inode
-numbers for the files that it creates.
+whatever happened to the session that first sent it. With a log, the client receives a range of
+inode numbers for the files that it creates.
 """
 
 from functools import cached_property
@@ -43,11 +43,11 @@ MAKING = (Create, MakeDirectory, MakeSymlink)
 
 
 class Made(Message, dict=True):
-    """One change of a client modify log: the method and fields of its request, and its time.
+    """One change in a write-back log: the method and fields of its request, and its time.
 
-    ``inode``: the number of the inode that it creates, or that the removed or renamed name must
-    lead to (0: any). ``base``: the required ``change`` of the file (0: any). Both are for a client
-    that may have lost its exclusive access meanwhile.
+    ``inode``: the number of the inode that the change creates, or to which the removed or renamed
+    name must refer (0: any). ``base``: the required ``change`` of the file (0: any). Both protect
+    against a client that has lost its write lease meanwhile.
     """
 
     method: int
@@ -59,13 +59,13 @@ class Made(Message, dict=True):
 
     @cached_property
     def request(self) -> Change[Any]:
-        """The request. It is converted once, so its lists must not be changed.
+        """The decoded request. It is cached, so its lists must not be modified.
 
-        MALFORMED when clients may not make such a change before they report it.
+        Raises MALFORMED if such a request is not allowed in a write-back log.
         """
         kind = METHODS.get(self.method)
         if kind not in LOGGED:
-            raise TideError(Code.MALFORMED, f"method {self.method:#06x} in a modification log")
+            raise TideError(Code.MALFORMED, f"method {self.method:#06x} in a write-back log")
         request: Change[Any] = convert(kind, self.fields)
         return request
 
@@ -79,7 +79,7 @@ class LogBegun(Message):
 
 
 class Refused(Message):
-    """The change at this position of a batch was not carried out."""
+    """The change at this position of a batch was not applied."""
 
     at: int
     code: int
@@ -87,7 +87,7 @@ class Refused(Message):
 
 
 class Reintegrated(Message):
-    """The result of a batch: everything was done except ``refused``. ``versions``: (inode,
+    """The result of a batch: all changes were applied except ``refused``. ``versions``: (inode,
     ``change``, ``data_version``) of all changed inodes."""
 
     refused: list[Refused]
@@ -96,7 +96,7 @@ class Reintegrated(Message):
 
 @method(0x0150)
 class BeginLog(Change[LogBegun]):
-    """Begin a client modify log. ``ended``: an earlier log that is not needed any more, or 0.
+    """Begin a write-back log. ``ended``: an earlier log that is no longer needed, or 0.
 
     From cluster version 3 on, the count of inode numbers depends on how many ``ended`` has used.
     """
@@ -108,11 +108,12 @@ class BeginLog(Change[LogBegun]):
 class Reintegrate(Change[Reintegrated]):
     """Apply the changes of a client in order, each with its original time.
 
-    The payloads follow each other. ``batch`` counts from 1; the last one may be repeated, in any
-    session. All inodes that it creates are promised exclusively to the session.
+    The payloads are concatenated. ``batch`` counts from 1; the last batch may be repeated, in any
+    session. The session gets write leases on all inodes that the batch creates.
 
-    ``overwritten``: files whose bytes the client may from now on change in place, and sync, before
-    it reports that. Each batch has the complete list. TOO_LARGE with more than OVERWRITTEN_MAX.
+    ``overwritten``: the files whose data the client may from now on overwrite and sync in place
+    before it reports the change. Each batch has the complete list. TOO_LARGE: it exceeds
+    OVERWRITTEN_MAX.
     """
 
     log: int

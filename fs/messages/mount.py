@@ -1,43 +1,43 @@
-"""What commands ask the process of a mount about its work without servers.
+"""Requests from commands to the process of a mount, about offline work.
 
 The process listens on a Unix socket beside its status file (`client/mount/control.py`). In the
-handshake both sides are clients. All paths are within the mount, and begin with ``/``. The process
-also takes requests for a snapshot, and passes them on to the leader.
+handshake both sides are clients. All paths are relative to the mount, and begin with ``/``. The
+process also accepts snapshot requests, and forwards them to the leader.
 
-Long lists come in parts. A request names the last number that is known, 0 at first, and the reply
-has what follows. ``end``: that was all.
+Long lists are paginated. A request names the last known number, initially 0, and the reply has the
+items that follow. ``end`` marks the last page.
 """
 
 from .base import Done, Message, Request, method
 
 
 class ConnectionStatus(Message):
-    """The connection of a mount, and the changes that no server knows."""
+    """The connection state of a mount, and a summary of its offline log."""
 
     state: str
     """See ``State`` in `client/coda/disconnected/connectivity.py`."""
     order: str
-    """What a person has ordered: a state, or "by itself"."""
+    """The state that the user has forced, or "by itself" if the state follows the network."""
     state_ms: int
-    """For how long it is in this state."""
+    """The time since the mount entered this state."""
     round_trip_ms: int
-    """Smoothed; 0: unknown."""
+    """The smoothed round-trip time; 0: unknown."""
     changes: int
     """How many changes wait to be sent."""
     changed_bytes: int
-    """The bytes of the files among them."""
+    """The size of the file data in the pending changes."""
     oldest_ms: int
-    """The age of the first of them; 0: there is none."""
+    """The age of the oldest pending change; 0: there is none."""
     limit_percent: int
-    """How full the log of changes is."""
+    """The fill level of the offline log."""
     conflicts: int
     """How many conflicts are not resolved."""
     sent: int = 0
     """How many changes were sent since sending began."""
     trouble: str = ""
-    """Why no server answers, in words."""
+    """A description of why no server answers."""
     warning: str = ""
-    """What to do before the log is full."""
+    """Advice for the user when the offline log is nearly full."""
     refused: int = 0
     """How many of ``conflicts`` are changes that the servers have not received: refused, or
     damaged on this machine."""
@@ -47,13 +47,13 @@ class ConnectionStatus(Message):
 
 @method(0x0501)
 class GetConnection(Request[ConnectionStatus]):
-    """The connection now."""
+    """Query the current connection status."""
 
 
 @method(0x0502)
 class OrderConnection(Request[ConnectionStatus]):
-    """Enter a state and stay there, or follow the network again. ``order``: the value of an
-    ``Order`` in `client/coda/disconnected/connectivity.py`."""
+    """Force a connection state, or follow the network again. ``order``: the value of an ``Order``
+    in `client/coda/disconnected/connectivity.py`."""
 
     order: str
 
@@ -77,8 +77,7 @@ class ListSyncedOpen(Request[OpenPaths]):
 
 
 class PlannedChange(Message):
-    """One change that waits, as a line for people. ``conflict``: the reason; empty: there is
-    none."""
+    """One pending change, described for the user. ``conflict``: why it would conflict, or empty."""
 
     what: str
     path: str
@@ -87,7 +86,7 @@ class PlannedChange(Message):
 
 
 class Plan(Message):
-    """A part of what would be sent."""
+    """One page of the changes that a reintegration would send."""
 
     changes: list[PlannedChange]
     end: bool
@@ -95,13 +94,13 @@ class Plan(Message):
 
 @method(0x0503)
 class GetPlan(Request[Plan]):
-    """What would happen to the changes behind the first ``after`` ones if they were sent now."""
+    """Preview the reintegration of the pending changes, skipping the first ``after``."""
 
     after: int
 
 
 class ConflictEntry(Message):
-    """One conflict. ``ours``: where this machine's version is; empty: nowhere."""
+    """One conflict. ``ours``: the path of the local version; empty if there is none."""
 
     number: int
     kind: str
@@ -110,13 +109,13 @@ class ConflictEntry(Message):
     detail: str
     time_ns: int
     file: str = ""
-    """A file outside of the mount that has what could not be sent."""
+    """A file outside the mount that holds the data that could not be sent."""
     base: str = ""
     """A file outside of the mount that has the common ancestor of both versions."""
 
 
 class ConflictEntries(Message):
-    """A part of the list of conflicts."""
+    """One page of the list of conflicts."""
 
     conflicts: list[ConflictEntry]
     end: bool
@@ -131,7 +130,7 @@ class ListConflicts(Request[ConflictEntries]):
 
 @method(0x0511)
 class SettleConflict(Request[Done]):
-    """A person has resolved a conflict: take it off the list. NO_ENTRY if it is not there."""
+    """Remove a conflict that the user has resolved from the list. NO_ENTRY: it is not listed."""
 
     number: int
 
@@ -155,7 +154,7 @@ class Located(Message):
 
 
 class Companion(Message):
-    """The files with one suffix in the two sets of a conflict."""
+    """The remote and the local file with one suffix, in the file sets of a conflict."""
 
     theirs: Located
     ours: Located
@@ -176,8 +175,8 @@ class RefusedChange(Message):
 class ConflictState(Message):
     """The current state of the versions in a conflict.
 
-    ``name``: the name in conflict. ``copy``: the name of this machine's version in the mount, which
-    equals ``name`` if others have removed their version; None: there is no such version.
+    ``name``: the name in conflict. ``copy``: the name of the local version in the mount, which
+    equals ``name`` if the remote version was removed; None if there is no local version.
     ``changes``: a sentence for each difference from the recorded versions, and for each version
     that cannot be verified. ``cache``: the cache directory of the mount.
     """
@@ -190,11 +189,11 @@ class ConflictState(Message):
     changes: list[str]
     cache: str
     has_our_version: bool = False
-    """``name`` has this machine's version already, which was moved there."""
+    """The local version has already been moved to ``name``."""
     is_copy_removed: bool = False
-    """This machine's version has been deleted."""
+    """The local version has been deleted."""
     is_unversioned: bool = False
-    """The record has only paths."""
+    """The conflict record has only paths, and no versions."""
     has_own_work: bool = False
     """``name`` has a file that was written on this machine under another name."""
 
@@ -214,8 +213,8 @@ class NameChange(Message):
 
 
 class NamesChanged(Message):
-    """``is_applied`` False: the mount logs its changes at present, so nothing was done. The caller
-    makes the changes through the mount, and reintegration checks the versions."""
+    """``is_applied`` is False if the mount is logging its changes, in which case nothing was done.
+    The caller then makes the changes through the mount, and reintegration checks the versions."""
 
     is_applied: bool
 
@@ -230,8 +229,9 @@ class ChangeNames(Request[NamesChanged]):
 
 @method(0x0514)
 class ReplaceContent(Request[Done]):
-    """Atomically give a file the bytes of ``source``, a path relative to the cache directory.
-    LAYOUT_CHANGED if the file has another version. ``mtime_ns``: None is the current time."""
+    """Atomically replace the content of a file with that of ``source``, a path relative to the
+    cache directory. LAYOUT_CHANGED: the file has another version. ``mtime_ns`` None: the current
+    time."""
 
     file: Located
     source: str
@@ -256,7 +256,7 @@ class HoardLine(Message):
 
 
 class HoardLines(Message):
-    """A part of it."""
+    """One page of the hoard database."""
 
     lines: list[HoardLine]
     end: bool
@@ -264,14 +264,14 @@ class HoardLines(Message):
 
 @method(0x0520)
 class ListHoard(Request[HoardLines]):
-    """The lines behind the first ``after`` ones."""
+    """List the lines of the hoard database, skipping the first ``after``."""
 
     after: int
 
 
 @method(0x0521)
 class AddToHoard(Request[Done]):
-    """Keep a path on this machine. It replaces what was said about the same path."""
+    """Add a path to the hoard, replacing any existing line for that path."""
 
     path: str
     priority: int
@@ -280,13 +280,13 @@ class AddToHoard(Request[Done]):
 
 @method(0x0522)
 class RemoveFromHoard(Request[Done]):
-    """Keep it no more than others. NO_ENTRY if the path is not in the list."""
+    """Remove a path from the hoard. NO_ENTRY: the path is not listed."""
 
     path: str
 
 
 class Walk(Message):
-    """What a walk has found so far. ``missing``: how many paths are not on this machine."""
+    """The progress of a hoard walk. ``missing``: the number of paths that are not cached."""
 
     objects: int
     bytes: int
@@ -295,21 +295,21 @@ class Walk(Message):
     missing: int
     running: bool
     trouble: str = ""
-    """Why it ended before it had seen everything."""
+    """The reason why the walk ended early."""
     checked_ns: int | None = None
     """When the hoard was last compared with the servers; 0: not since a path was added to the list.
     None: the walk is running, or the mount is of release 0.2, which does not record the time."""
     age_ms: int | None = None
-    """The time since then; None: it is not known."""
+    """The time since ``checked_ns``; None: unknown."""
     current: bool = False
-    """Whether this walk made that comparison."""
+    """Whether this walk made the comparison at ``checked_ns``."""
     outdated: int = 0
-    """How many files that comparison left cached in an older version."""
+    """The number of files that the last comparison left cached in an older version."""
 
 
 @method(0x0523)
 class StartWalk(Request[Walk]):
-    """Begin a walk, unless one is running. ``fetch``: get what is missing; else only compare."""
+    """Begin a hoard walk, unless one is running. Without ``fetch``, the walk only compares."""
 
     fetch: bool
 
@@ -320,7 +320,7 @@ class GetWalk(Request[Walk]):
 
 
 class MissingPaths(Message):
-    """A part of what the last walk has missed, each with a reason."""
+    """One page of the paths that the last walk could not cache, each with a reason."""
 
     paths: list[str]
     end: bool
@@ -328,6 +328,6 @@ class MissingPaths(Message):
 
 @method(0x0525)
 class ListMissing(Request[MissingPaths]):
-    """What is missing, behind the first ``after`` ones."""
+    """List the paths that the last walk could not cache, skipping the first ``after``."""
 
     after: int

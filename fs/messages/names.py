@@ -16,8 +16,8 @@ class FoundName(Message):
 
 
 class FoundNames(Message):
-    """The names that were found, and the last name that was examined, behind which the next part
-    begins.
+    """The names that were found, and the last name examined, after which the next request
+    continues.
 
     ``end``: all names were examined.
     """
@@ -36,7 +36,7 @@ class FindNames(Request[FoundNames]):
     Names are in the order of their directory's number, then of their bytes. An empty name is before
     all others in the directory. A directory has one name, in its parent.
 
-    ``snapshot``: the number of the snapshot in which to look (`fs/snapshot_inodes.py`).
+    ``snapshot``: the number of the snapshot to search (`fs/snapshot_inodes.py`).
     """
 
     inodes: list[int]
@@ -58,7 +58,7 @@ class NamesOfInodes(Message):
 
 @method(0x0904)
 class GetNames(Request[NamesOfInodes]):
-    """A bounded number of the names of these inodes. Those of the first inode begin behind the link
+    """A bounded number of the names of these inodes. Those of the first inode begin after the link
     with this ``directory`` and ``cookie``. ``snapshot``: as in FindNames.
 
     NOT_SUPPORTED until the migration to cluster version 3 is complete, and for earlier snapshots.

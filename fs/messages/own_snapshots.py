@@ -1,4 +1,4 @@
-"""What the owner of a directory may ask about its snapshots (method numbers 0x072.).
+"""Snapshot requests that the owner of a directory may send (method numbers 0x072.).
 
 None of these requests is logged. The leader checks the owner and the limits, and then logs a
 request of `snapshots.py` that it builds itself. So a sender chooses neither a floor nor the nonce
@@ -11,14 +11,14 @@ from .snapshots import Snapshot
 NONCE_BYTES = 16
 
 SNAPSHOTS_PER_USER_MAX = 200
-"""Of all directories of one user. A schedule counts with the number that it keeps."""
+"""The limit for all directories of one user. A schedule counts as the snapshots that it retains."""
 SNAPSHOTS_PER_VOLUME_MAX = 1_000
-"""The same limit for a limited machine that may act as any user."""
+"""The limit that applies instead to a limited machine that may act as any user."""
 
 REQUEST_XATTR = b"system.tidefs.snapshots."
 LIST_XATTR = b"user.tidefs.snapshots."
 VOLUMES_XATTR = b"user.tidefs.volumes"
-"""Through these a mount relays requests: see `client/vfs/snapshot_xattrs.py`."""
+"""A mount relays requests through these attributes: see `client/vfs/snapshot_xattrs.py`."""
 
 
 @method(0x0720)
@@ -91,7 +91,7 @@ class SnapshotPage(Message):
 
 @method(0x0723)
 class ListOwnSnapshots(Request[SnapshotPage]):
-    """For anybody who may read the directory. A page fits into an extended attribute."""
+    """List snapshots for any user who may read the directory. A page fits an extended attribute."""
 
     inode: int
     after: int = 0
@@ -105,7 +105,7 @@ class SchedulePage(Message):
 
 @method(0x0724)
 class ListSchedules(Request[SchedulePage]):
-    """The schedules of the cluster, behind that of the directory ``after``."""
+    """List the schedules of the cluster that follow the schedule of the directory ``after``."""
 
     after: int = 0
 

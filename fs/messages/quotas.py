@@ -1,8 +1,8 @@
 """Quotas of users and groups, and the budgets that allow write-back under any quota.
 
-A *budget* is a part of a quota that is reserved for one session. A client makes a change in advance
+A *budget* is a part of a quota that is reserved for one session. A client buffers a change
 (`modlog.py`) only if its budgets cover the change, so the metaservers never refuse the change for a
-quota. Budgets are in the replicated state, and end with their session. The leader takes them back
+quota. Budgets are in the replicated state, and end with their session. The leader recalls them
 when another change needs the space (``BUDGETS``).
 
 All of this needs cluster version 3: NOT_SUPPORTED before the migration is complete.
@@ -16,11 +16,11 @@ from .meta import Change
 
 BUDGETS = 0
 """In a ``Recall``, in place of an inode: the client stops using all its budgets, including those of
-a request in flight, and sends its modification log before it answers."""
+a request in flight, and sends its write-back log before it answers."""
 
 
 class OwnerKind(IntEnum):
-    """What an id names. The numbers are stored."""
+    """The kind of a quota owner. The numbers are stored."""
 
     USER = 0
     GROUP = 1
@@ -29,7 +29,7 @@ class OwnerKind(IntEnum):
 
 
 class Owner(NamedTuple):
-    """What can have a quota: a user or a group in a volume, or the volume itself."""
+    """A quota owner: a user or a group in a volume, or the volume itself."""
 
     volume: int
     kind: int
@@ -37,7 +37,7 @@ class Owner(NamedTuple):
 
 
 class Used(NamedTuple):
-    """What counts against a quota."""
+    """The usage that counts against a quota."""
 
     stored_bytes: int = 0
     inodes: int = 0
@@ -52,7 +52,7 @@ class Used(NamedTuple):
 
 
 def charged_owners(volume: int, uid: int, gid: int) -> tuple[Owner, Owner, Owner]:
-    """All owners that an inode counts for."""
+    """Return all owners to which an inode is charged."""
     return (
         Owner(volume, OwnerKind.VOLUME, 0),
         Owner(volume, OwnerKind.USER, uid),
@@ -114,8 +114,8 @@ class ListQuotas(Request[Quotas]):
 class ReserveBudgets(Change[Budgets]):
     """Raise the budgets of the session for these owners. Near a limit the budget is 0.
 
-    ``anew``: all budgets of the session are released first. WOULD_BLOCK while the leader takes
-    them back. TOO_LARGE when the session would have more than BUDGETS_MAX.
+    ``anew``: all budgets of the session are released first. WOULD_BLOCK while the leader recalls
+    them. TOO_LARGE when the session would have more than BUDGETS_MAX.
     """
 
     owners: list[Owner]

@@ -1,8 +1,8 @@
-"""Messages between the members of the group of metaservers, and requests that any process may send
-them.
+"""Messages between metaservers, and requests that any process may send to a metaserver.
 
-The first part is the Raft protocol. Its messages are notices: nobody waits for an answer, and each
-may be lost, duplicated or late. What is the reply of an RPC in the paper is a notice of its own.
+The first part is the Raft protocol. Its messages are notices: the sender does not wait for a reply,
+and each may be lost, duplicated or delayed. An RPC reply in the Raft paper is a separate notice
+here.
 """
 
 from typing import TypeAlias
@@ -70,11 +70,11 @@ class Append(Notice):
 
 @method(0x0404)
 class AppendReply(Notice):
-    """``accepted``: this disk has the log of the leader up to ``index``.
+    """The reply to Append. If ``accepted``, the sender has stored the leader's log up to ``index``.
 
-    Refused: ``index`` is the ``previous_index`` that did not match. ``hint_index`` and
-    ``hint_term`` tell where to continue (Raft, end of section 5.3; as in etcd): the highest index
-    at which the logs may agree, and its term on this disk.
+    Otherwise ``index`` is the ``previous_index`` that did not match. ``hint_index`` is then the
+    highest index at which the logs may agree, and ``hint_term`` its term in the sender's log (Raft,
+    end of section 5.3; as in etcd).
     """
 
     term: int
@@ -86,10 +86,11 @@ class AppendReply(Notice):
 
 @method(0x0405)
 class Heartbeat(Notice):
-    """The sender leads. ``commit_index`` is at most what it knows the receiver to have.
+    """The leader's heartbeat. ``commit_index`` is capped at the entries the receiver is known to
+    have.
 
-    ``round`` counts up. The answers to a round prove that the sender led when the round began.
-    ``wall_ns``: its wall clock in nanoseconds since 1970; 0: not sent.
+    ``round`` increases with each heartbeat. The replies to a round prove that the sender was the
+    leader when the round began. ``wall_ns``: its wall clock in nanoseconds since 1970; 0: not sent.
     """
 
     term: int
@@ -100,7 +101,7 @@ class Heartbeat(Notice):
 
 @method(0x0406)
 class HeartbeatReply(Notice):
-    """The answer to ``round``. ``last_index``: the end of the log on this disk.
+    """The answer to ``round``. ``last_index``: the end of the sender's stored log.
 
     ``vote_timeout_ms``: how long the sender will not vote for another member; 0: not sent.
     ``wall_ns``: as in ``Heartbeat``.
@@ -122,7 +123,7 @@ class TimeoutNow(Notice):
 
 @method(0x0408)
 class AskReadIndex(Notice):
-    """A follower wants to answer a linearizable read, its ``token`` (thesis, section 6.4)."""
+    """Request a read index for the follower's linearizable read ``token`` (thesis, section 6.4)."""
 
     term: int
     token: int
@@ -130,7 +131,7 @@ class AskReadIndex(Notice):
 
 @method(0x0409)
 class ReadIndex(Notice):
-    """The read ``token`` may be answered when ``index`` is applied; -1: ask again."""
+    """The read ``token`` may be answered once ``index`` is applied; -1: retry."""
 
     term: int
     token: int
@@ -150,14 +151,14 @@ class Greet(Request[Done]):
 
 
 class ClusterVersion(Message):
-    """The rules by which a member can apply the log: those of all versions up to ``newest``."""
+    """A member can apply the log under all cluster versions up to ``newest``."""
 
     newest: int
 
 
 @method(0x040B)
 class GetClusterVersion(Request[ClusterVersion]):
-    """Sent by a leader. The first release does not know this request: it has version 0."""
+    """Query a member's cluster version. Release 0.1 lacks this request, and has version 0."""
 
 
 RaftMessage: TypeAlias = (
@@ -177,7 +178,7 @@ RaftMessage: TypeAlias = (
 
 
 class SnapshotWanted(Message):
-    """The offset at which to continue. The length of the snapshot: it is installed."""
+    """The offset at which to continue. The length of the checkpoint means that it is installed."""
 
     offset: int
 
@@ -223,18 +224,18 @@ class MemberStatus(Message):
     first_index: int  # the oldest record in the log
     last_index: int
     checkpoint_index: int
-    # the time of the last checkpoint that was made or installed, 0: none since the start
+    # The time at which the last checkpoint was written or installed; 0: none since startup.
     snapshot_ns: int
     elections: int
     configuration: Configuration
-    # of a leader: (server, match index, ms since its last answer, or -1)
+    # On a leader, for each member: (server, match index, ms since its last reply or -1).
     lag: list[tuple[int, int, int]]
-    spare_bytes: int = 0  # free space until changes are refused; negative: they are
+    spare_bytes: int = 0  # free space until changes are refused; negative while they are refused
 
 
 @method(0x0420)
 class GetMember(Request[MemberStatus]):
-    """Every member answers at once, whether it leads or not. The reply also names the leader."""
+    """Query a member's status, which names the leader. Every member answers immediately."""
 
 
 class Digest(Message):
@@ -251,12 +252,11 @@ class GetDigest(Request[Digest]):
 
 @method(0x0422)
 class ChangeMembers(Request[Done]):
-    """Add and remove these members in one step of joint consensus, after the new ones have caught
-    up.
+    """Add and remove members in one step of joint consensus, once the new members have caught up.
 
-    The reply is sent when it is done. A repetition is harmless. Only the leader does it:
-    NOT_LEADER. INVALID or UNAVAILABLE have the reason of a refusal: an even number of members, the
-    last member, a former member, or no majority of the new group that is up.
+    The reply is sent on completion, and a repetition is harmless. NOT_LEADER: only the leader
+    serves the request. INVALID or UNAVAILABLE give the reason for a refusal: an even number of
+    members, the last member, a former member, or no reachable majority of the new group.
     """
 
     add: list[ServerPlace]
@@ -265,7 +265,7 @@ class ChangeMembers(Request[Done]):
 
 @method(0x0423)
 class TransferLeadership(Request[Done]):
-    """Make another voter the leader (0: the one with the newest log), and reply then."""
+    """Make another voter the leader (0: the voter with the newest log). Replies on completion."""
 
     server: int
 
@@ -285,7 +285,7 @@ class GetMetrics(Request[Metrics]):
 class MembersAre(Notice):
     """From a leader to all its connections: the members have changed, or its term is over.
 
-    So connected processes need not ask, even if all members that they knew are replaced quickly.
+    So connected processes need not poll, even if all members that they knew are replaced quickly.
     """
 
     status: MemberStatus

@@ -7,7 +7,7 @@ RECOVERY_HOLD = "RECOVERY_HOLD"
 
 
 class BackupPiece(Message):
-    """The next records of the state, in key order. The piece behind the last record is empty."""
+    """The next records of the state, in key order. The piece after the last record is empty."""
 
     pairs: list[tuple[bytes, bytes]]
 

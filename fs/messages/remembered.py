@@ -1,4 +1,4 @@
-"""The content of the file in which a machine remembers the members of the group. Pure."""
+"""The format of the file in which a machine stores the metaservers that it has discovered. Pure."""
 
 import msgspec
 
@@ -22,7 +22,7 @@ class Remembered(msgspec.Struct, frozen=True):
     moved: dict[str, str] = {}
 
     def merged(self, newer: "Remembered") -> "Remembered":
-        """Both views. The places of ``newer`` take precedence."""
+        """Merge two views. The addresses in ``newer`` take precedence."""
         removed = {*self.removed, *newer.removed}
         updated = {place.server for place in newer.places}
         older = [place for place in self.places if place.server not in updated]
@@ -48,7 +48,7 @@ def remembered_of(configuration: Configuration) -> Remembered:
 
 
 def decode(content: bytes) -> Remembered:
-    """Damaged content counts as empty."""
+    """Decode the file. Damaged content counts as empty."""
     try:
         return msgspec.json.decode(content, type=Remembered)
     except (msgspec.DecodeError, UnicodeError):

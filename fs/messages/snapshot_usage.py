@@ -19,7 +19,7 @@ class SnapshotUsage(Message):
 
 
 class SnapshotUsages(Message):
-    """One page, the oldest snapshot first. Until the ``end``, ask again with ``after=next``."""
+    """One page, the oldest snapshot first. Until ``end``, continue with ``after=next``."""
 
     snapshots: list[SnapshotUsage]
     next: int
@@ -28,7 +28,7 @@ class SnapshotUsages(Message):
 
 @method(0x0710)
 class ListSnapshotUsage(Request[SnapshotUsages]):
-    """The snapshots of one directory, or of all (0), behind the cursor ``after``.
+    """The snapshots of one directory, or of all (0), after the cursor ``after``.
 
     ``held_bytes`` is 0 until the migration to cluster version 3 is complete.
     """

@@ -5,8 +5,8 @@ from .meta import Change
 
 
 class Snapshot(Message):
-    """How a directory was, with everything below it in the same volume. ``number`` is in the inode
-    numbers: see `fs/snapshot_inodes.py`. ``made_ns``: the time of day."""
+    """A snapshot of a directory tree, within one volume. ``number`` is part of its inode numbers:
+    see `fs/snapshot_inodes.py`. ``made_ns``: the wall-clock time of its creation."""
 
     number: int
     directory: int
@@ -15,8 +15,7 @@ class Snapshot(Message):
 
 
 class Schedule(Message):
-    """Snapshots of a directory that are made each hour and each day, and how many are kept of each
-    kind; 0: none are made."""
+    """The numbers of hourly and daily snapshots to retain of a directory. 0 disables that kind."""
 
     directory: int
     hourly: int
@@ -24,7 +23,7 @@ class Schedule(Message):
 
 
 class Snapshots(Message):
-    """All of them, the oldest first, and the schedules."""
+    """Snapshots, oldest first, and the schedules."""
 
     snapshots: list[Snapshot]
     schedules: list[Schedule]
@@ -32,11 +31,11 @@ class Snapshots(Message):
 
 @method(0x0701)
 class CreateSnapshot(Change[Snapshot]):
-    """Remember a directory as it is. It has all changes whose makers were told that they are done.
+    """Create a snapshot of a directory. It contains all changes that were acknowledged.
 
-    EXISTS when the directory has a snapshot of this name. ``nonce``: one that was made with the
-    same one is the answer. ``floor`` is for the leader: chunks that were written at this version or
-    an older one are not written any more.
+    EXISTS: the directory has a snapshot of this name. A request with the ``nonce`` of an existing
+    snapshot returns that snapshot. The leader sets ``floor``: chunks that were written at or below
+    this version are never written again.
     """
 
     directory: int
@@ -47,7 +46,7 @@ class CreateSnapshot(Change[Snapshot]):
 
 @method(0x0702)
 class RemoveSnapshot(Change[Done]):
-    """Forget a snapshot. NO_ENTRY when there is none of this name."""
+    """Delete a snapshot. NO_ENTRY: the directory has no snapshot of this name."""
 
     directory: int
     name: bytes
@@ -55,8 +54,8 @@ class RemoveSnapshot(Change[Done]):
 
 @method(0x0704)
 class SetSchedule(Change[Done]):
-    """Make snapshots of a directory by a schedule: see ``Schedule``. With twice 0 the schedule
-    ends; what was made by it stays."""
+    """Set the ``Schedule`` of a directory. If both numbers are 0, the schedule is removed and its
+    snapshots remain."""
 
     directory: int
     hourly: int
@@ -65,13 +64,14 @@ class SetSchedule(Change[Done]):
 
 @method(0x0703)
 class ListSnapshots(Request[Snapshots]):
-    """Those of one directory, or of all (0)."""
+    """List the snapshots of one directory, or of all directories (0)."""
 
     directory: int = 0
 
 
 class ChangedName(Message):
-    """A name that leads to another inode than before. 0: there was none, or is none any more."""
+    """A name whose inode differs between two snapshots. Inode 0 means that the name does not
+    exist."""
 
     directory: int
     name: bytes
@@ -82,8 +82,8 @@ class ChangedName(Message):
 
 
 class Changes(Message):
-    """Some of the changes. ``inodes``: those with other bytes or attributes. Ask for those behind
-    ``behind`` until the ``end``."""
+    """One page of changes. ``inodes``: those with changed data or attributes. ``behind`` is the
+    cursor for the next request, until ``end``."""
 
     names: list[ChangedName]
     inodes: list[int]
@@ -93,8 +93,8 @@ class Changes(Message):
 
 @method(0x0706)
 class ListChanges(Request[Changes]):
-    """What was changed in a volume between two snapshots of one directory, which are named by their
-    numbers (`fs/snapshot_inodes.py`)."""
+    """List the changes in a volume between two snapshots of one directory, given by their numbers
+    (`fs/snapshot_inodes.py`)."""
 
     since: int
     until: int
@@ -103,8 +103,8 @@ class ListChanges(Request[Changes]):
 
 @method(0x0705)
 class SetTrash(Change[Done]):
-    """Keep for so long what is deleted in a volume; 0: delete it at once. ``volume`` 0: in all
-    volumes for which nothing else was set."""
+    """Set how long a volume retains deleted files; 0 deletes them immediately. ``volume`` 0 sets
+    the default for all volumes without their own setting."""
 
     volume: int
     seconds: int

@@ -6,9 +6,9 @@ from .base import Message, method
 from .meta import Change
 
 INDEX_XATTR = b"user.tidefs.trash."
-"""This prefix and a cookie in decimal name an extended attribute of each directory in the trash.
-Its value is the packed ``TrashIndex`` of the entries behind the cookie. The kernel lets only those
-users read it who may list the directory (xattr(7))."""
+"""This prefix and a decimal cookie name an extended attribute of each directory in the trash. Its
+value is the packed ``TrashIndex`` of the entries after the cookie. The kernel allows only users who
+may list the directory to read it (xattr(7))."""
 
 
 _PROCESS_BYTES = 4
@@ -31,7 +31,8 @@ class IndexEntry(Message):
     ``original``: the name that was deleted; it differs from ``name`` for an earlier version.
     ``deleted_ns``: the cluster's time of the deletion, which only orders and spaces deletions.
     ``is_deleted``: False for a directory that only leads to deleted names. ``is_replaced``: a
-    rename has given the name to another inode. ``process``: the one that deleted it; 0: unknown.
+    rename has given the name to another inode. ``process``: the id of the deleting process; 0:
+    unknown.
     """
 
     name: bytes
@@ -77,9 +78,9 @@ class Restore(Change[Restored]):
 
 
 class RestoredEntries(Message):
-    """``directory``: the one that is being filled. ``restored``: the inodes that have got a name
-    in it. ``subdirectories``: name and number in the trash of those that are to be filled in turn.
-    Continue behind ``cookie`` until the ``end``."""
+    """One batch of a restore. ``directory``: the directory being filled. ``restored``: the inodes
+    that were linked into it. ``subdirectories``: the name and trash inode number of each directory
+    to fill next. Continue after ``cookie`` until ``end``."""
 
     directory: Attributes
     restored: list[Attributes]
@@ -90,7 +91,7 @@ class RestoredEntries(Message):
 
 @method(0x0731)
 class RestoreEntries(Change[RestoredEntries]):
-    """Move the next entries behind ``cookie`` from a directory in the trash to the directory that
+    """Move the next entries after ``cookie`` from a directory in the trash to the directory that
     its restoration has created. Earlier versions stay in the trash, as do names that exist by now.
 
     It completes a ``Restore`` whose permissions were checked, and needs none of its own. INVALID if

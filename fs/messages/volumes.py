@@ -1,6 +1,6 @@
 """Requests about volumes, from commands to the metaserver.
 
-A volume is a part of the tree with its own quota, number of copies and caching mode. Its files
+A volume is a part of the tree with its own quota, replica count and consistency mode. Its files
 never leave it. It is identified by the inode number of its root.
 """
 
@@ -12,11 +12,12 @@ ROOT_VOLUME = "root"
 
 
 class Settings(Message):
-    """The settings of a volume. None keeps a setting; in a new volume it means that of the cluster.
+    """The settings of a volume. None leaves a setting unchanged; a new volume then uses the
+    cluster's.
 
-    ``mode``: the caching mode of mounts that do not choose one; empty: that of the cluster.
-    ``copies`` of each chunk; 0: the number of the cluster. ``bytes_max`` and ``inodes_max`` are the
-    quota, in bytes of one copy; 0: none.
+    ``mode``: the consistency mode of mounts that do not choose one; empty: the cluster's mode.
+    ``copies``: the replica count; 0: the cluster's count. ``bytes_max`` and ``inodes_max``: the
+    quota, in bytes of one replica; 0: none.
     """
 
     mode: str | None = None

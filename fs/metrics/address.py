@@ -29,7 +29,7 @@ def is_metrics_address(text: str) -> bool:
 
 
 def parse_metrics_address(text: str) -> MetricsAddress:
-    """INVALID unless the text has one of the FORMS."""
+    """Parse an address. Raises INVALID unless the text has one of the FORMS."""
     found = _ADDRESS.fullmatch(text)
     if found is None or not is_metrics_address(text):
         raise TideError(Code.INVALID, f"the address {FORMS}")

@@ -99,7 +99,7 @@ class _Endpoint:
         return response[:1] if request[1] == b"HEAD" else response
 
     async def _current_text(self) -> bytes | None:
-        """None: the collection has failed."""
+        """Return the cached or rebuilt metrics text, or None if the collection failed."""
         async with self._building:
             if trio.current_time() - self._built_s >= CACHE_S:
                 # Otherwise a flood of connections would restart the work again and again.
@@ -123,7 +123,7 @@ class _Endpoint:
 
 
 async def _receive_head(stream: Stream) -> bytes:
-    """The request up to its empty line, or HEAD_MAX_BYTES of it. Empty: the client has left."""
+    """Receive the request head, up to HEAD_MAX_BYTES. Empty if the client has disconnected."""
     buffer, length = memoryview(bytearray(HEAD_MAX_BYTES)), 0
     while length < HEAD_MAX_BYTES and not _END_OF_HEAD.search(buffer[:length]):
         await stream.wait_readable()

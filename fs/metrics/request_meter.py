@@ -16,12 +16,13 @@ from .latencies import Latencies
 log = logging.getLogger(__name__)
 
 Observer = Callable[[Incoming, Message | TideError, int, int], None]
-"""Gets a request, its outcome, its latency in nanoseconds, and the payload bytes of its reply."""
+"""Receives a request, its outcome, its latency in nanoseconds, and the payload size of its
+reply."""
 
 
 class RequestMeter:
-    """The meter of one server. The server calls ``begin`` only while ``is_on``, so requests cost
-    nothing until somebody wants the result."""
+    """The meter of one server. The server calls ``begin`` only while ``is_on``, so metering costs
+    nothing until it is enabled."""
 
     def __init__(self, clock: Clock) -> None:
         self.is_on = False

@@ -1,6 +1,6 @@
 """The four ports to the outside world: clock, randomness, disk, network.
 
-Each is a small Protocol with a real implementation; the simulator has its own ones. Waiting is done
+Each is a small Protocol with a real implementation; the simulator has its own. Waiting is done
 with trio, whose clock is virtual in the simulator, too.
 """
 
@@ -13,7 +13,7 @@ from .randomness import Randomness
 
 
 class Ports(NamedTuple):
-    """What a server or a mount uses. ``disk`` is the root of its own directory."""
+    """The ports of a server or a mount. ``disk`` is rooted at its own directory."""
 
     clock: Clock
     randomness: Randomness

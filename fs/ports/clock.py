@@ -5,17 +5,17 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """A clock that only goes forward, and the wall clock."""
+    """A monotonic clock and the wall clock."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since some moment. It never goes back, and may drift by CLOCK_DRIFT_PARTS.
+        """Nanoseconds since an arbitrary origin. Never decreases; may drift by CLOCK_DRIFT_PARTS.
 
-        It stops while the machine is suspended, and so do the time-outs of trio.
+        The clock stops while the machine is suspended, as do the timeouts of trio.
         """
         ...
 
     def asleep_ns(self) -> int:
-        """How long the machine was suspended since that moment. Leases must count it, too."""
+        """The total time for which the machine was suspended. Lease expiry must include it."""
         ...
 
     def wall_ns(self) -> int:
@@ -24,7 +24,7 @@ class Clock(Protocol):
 
 
 def elapsed_ns(clock: Clock) -> int:
-    """Nanoseconds since some moment, including the time for which the machine was suspended."""
+    """Nanoseconds since an arbitrary origin, including the time spent suspended."""
     return clock.monotonic_ns() + clock.asleep_ns()
 
 

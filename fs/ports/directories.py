@@ -11,8 +11,8 @@ class Claim(Protocol):
     device: int
 
     async def probe(self) -> None:
-        """TideError: the path leads to another directory by now, or a synced write fails. A full
-        file system passes. A call that hangs can be cancelled."""
+        """Raise TideError if the path now leads to another directory, or if a synced write fails. A
+        full file system passes. A call that hangs can be cancelled."""
         ...
 
     def release(self) -> None: ...
@@ -26,14 +26,14 @@ class Directories(Protocol):
         ...
 
     def disk(self, path: str) -> Disk:
-        """The files below a directory, which need not exist."""
+        """Return the disk port for a directory, which need not exist."""
         ...
 
     def check_private(self, path: str) -> None:
-        """FOREIGN_FOLDER unless the directory exists, belongs to the user of this process, and is
-        not writable for everybody."""
+        """Raise FOREIGN_FOLDER unless the directory exists, belongs to the user of this process,
+        and is not world-writable."""
         ...
 
     def claim(self, path: str) -> Claim:
-        """Lock a directory, and create it if missing. BUSY, FOREIGN_FOLDER."""
+        """Lock a directory, creating it if missing. Raises BUSY or FOREIGN_FOLDER."""
         ...

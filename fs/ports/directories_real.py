@@ -12,7 +12,7 @@ from ..errors import Code, TideError
 from .disk_real import RealDisk, translate
 
 Lock = Callable[[str], AbstractContextManager[int]]
-"""Locks a directory; the descriptor of its lock file."""
+"""Locks a directory, and yields the descriptor of its lock file."""
 
 _NOT_OF_THE_DEVICE = frozenset(
     {errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
@@ -28,12 +28,12 @@ class RealClaim:
         self._descriptor = self._held.enter_context(lock(path))
         self._directory = os.stat(path)
         self.device = self._directory.st_dev
-        # Not the shared limiter: the threads of a hung disk may have used that up.
+        # A private limiter: the threads of a hung disk may have exhausted the shared one.
         self._limiter = trio.CapacityLimiter(1)
 
     async def probe(self) -> None:
         try:
-            # The thread may outlive the claim, whose descriptor number is then reused.
+            # The thread may outlive the lock, whose descriptor number is then reused.
             descriptor = os.dup(self._descriptor)
             await trio.to_thread.run_sync(
                 self._probe, descriptor, abandon_on_cancel=True, limiter=self._limiter

@@ -21,12 +21,12 @@ class DiskSpace(NamedTuple):
 
     @property
     def reserve_bytes(self) -> int:
-        """What servers leave free, so that files can still be deleted."""
+        """The space that servers leave free, so that files can still be deleted."""
         return min(FREE_SPACE_RESERVE_BYTES, self.total_bytes // FREE_SPACE_RESERVE_PARTS)
 
     @property
     def spare_bytes(self) -> int:
-        """How much is free beside the reserve. Negative: some of it is used."""
+        """The free space beyond the reserve. Negative if part of the reserve is used."""
         return self.free_bytes - self.reserve_bytes
 
 
@@ -46,23 +46,23 @@ class File(Protocol):
         ...
 
     async def sync(self) -> None:
-        """fdatasync(2): everything written before is on stable storage.
+        """Put all earlier writes on stable storage: fdatasync(2).
 
-        After a failure nobody knows what is on stable storage, and a later sync does not tell.
-        Linux reports the error to those who have the file open, and then marks the pages clean
-        (Documentation/filesystems/vfs.rst, "Handling errors during writeback"). They can be read
-        until they are dropped from memory. So a process that takes over files from another one
-        writes them again before it syncs.
+        After a failure the content of the disk is unknown, and a later sync does not report the
+        error. Linux reports it to the processes that have the file open, and then marks the pages
+        clean (Documentation/filesystems/vfs.rst, "Handling errors during writeback"). The pages
+        stay readable until they are evicted. A process that takes over files from another therefore
+        rewrites them before it syncs.
         """
         ...
 
     def sync_nowait(self) -> bool:
-        """Do the same in place, if the device is so fast that others can wait for it. False:
-        nothing was done; call ``sync``."""
+        """Sync inline if the device is fast enough to block the event loop. Return False if nothing
+        was done and ``sync`` must be called."""
         ...
 
     def drop_cached(self) -> None:
-        """Let reads return what is on stable storage, not what is in the page cache."""
+        """Drop the file's page cache, so that reads return the data on stable storage."""
         ...
 
     def size(self) -> int: ...
@@ -88,7 +88,7 @@ class Disk(Protocol):
     """A directory. Paths are relative to it, separated by ``/``."""
 
     def open(self, path: str, *, create: bool = False) -> File:
-        """Open for reading and writing; with ``create``, make the file if it does not exist."""
+        """Open for reading and writing; with ``create``, create the file if it does not exist."""
         ...
 
     def exists(self, path: str) -> bool: ...
@@ -98,7 +98,7 @@ class Disk(Protocol):
         ...
 
     def make_directory(self, path: str) -> None:
-        """Make a directory and the missing ones above it. Nothing happens if it exists."""
+        """Create a directory and its missing ancestors. An existing directory is not an error."""
         ...
 
     def rename(self, path: str, new_path: str) -> None: ...
@@ -108,7 +108,7 @@ class Disk(Protocol):
         ...
 
     async def remove_large(self, path: str) -> None:
-        """Like ``remove``, without blocking other tasks: the kernel needs a while for gigabytes."""
+        """Like ``remove``, without blocking other tasks: removing gigabytes takes a long time."""
         ...
 
     async def sync_directory(self, path: str) -> None: ...
@@ -116,13 +116,13 @@ class Disk(Protocol):
     def space(self) -> DiskSpace: ...
 
     def boot_id(self) -> str:
-        """Changes with each start of the machine: then unsynced writes may be lost."""
+        """An id that changes with each boot, after which unsynced writes may have been lost."""
         ...
 
 
 def preallocate(disk: Disk, file: File, end: int, size: int) -> None:
-    """Allocate a log file from its ``end`` up to ``size``, since syncs are faster then; but never
-    from the reserve. Without it the file grows with the writes."""
+    """Preallocate a log file from its ``end`` up to ``size``, which makes syncs faster. If that
+    would use the reserve, allocate nothing: the file then grows with the writes."""
     if end < size <= end + disk.space().spare_bytes:
         try:
             file.allocate(end, size - end)

@@ -61,7 +61,7 @@ _CODES = {
 
 
 def translate(error: OSError, doing: str, path: str) -> TideError:
-    """The TideError for a failed system call: what was done, to what, and why it failed."""
+    """Convert the error of a system call to a TideError that names the action, path and cause."""
     code = _CODES.get(error.errno or 0, Code.DEVICE_ERROR)
     return TideError(code, f"{doing} {path} ({error.strerror or error})")
 
@@ -80,28 +80,27 @@ def waited_for_cpu_ns() -> int:
 
 
 class Pace:
-    """How fast the device answered one kind of call recently.
+    """Tracks whether the device has recently been fast for one kind of call.
 
-    On a busy machine a call lasts long because its thread waits for a CPU when the device is done.
-    That is no reason for a thread, which would wait once more. So after a call that lasted long the
-    time of the next one is taken without that wait. If the device was fast then, the next few long
-    calls are put down to the machine: to ask takes six system calls.
+    On a busy machine, a call can be slow because its thread waits for a CPU after the device has
+    finished. A worker thread would only add another such wait. After a slow call, the next call is
+    therefore timed without its CPU wait. If the device was fast, the next few slow calls are
+    attributed to CPU load, because measuring the wait takes six system calls.
     """
 
     def __init__(self, *, is_fast: bool = False) -> None:
-        """``is_fast``: so it is taken to be until it is known."""
+        """``is_fast``: the assumption until the first measurement."""
         self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_REMEMBERED)
         self._is_fast = is_fast
         self._doubtful = False
         self._excused = 0
 
     def inline(self, size_bytes: int) -> bool:
-        """Whether to make a call directly: it concerns few bytes, and most recent ones were
-        fast."""
+        """Whether to make a call without a thread: it is small, and most recent calls were fast."""
         return self._is_fast and size_bytes <= INLINE_MAX_BYTES
 
     def measure(self, call: Callable[..., T], *arguments: object) -> T:
-        """Make a call that concerns few bytes, and remember how long the device took."""
+        """Make a small call, and record how long the device took."""
         waited_ns = waited_for_cpu_ns() if self._doubtful else None
         began_ns = time.perf_counter_ns()
         result = call(*arguments)
@@ -125,11 +124,11 @@ class Pace:
 
 
 class Device:
-    """What all files of a disk share: its speed, and a buffer for reads."""
+    """The state that all files of a disk share: the device's speed, and a read buffer."""
 
     def __init__(self) -> None:
         self.syncs = Pace()
-        self.reads = Pace(is_fast=True)  # who only reads what is at hand would never find out
+        self.reads = Pace(is_fast=True)  # non-blocking reads alone would never measure it
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
 
 
@@ -147,8 +146,7 @@ class RealFile:
         self._closing = False
 
     def read_nowait(self, offset: int, length: int) -> bytes | None:
-        # Read into a buffer that is in use already, and copy once: new memory would be zeroed and
-        # faulted in.
+        # Read into a reused buffer, and copy once: new memory would be zeroed and faulted in.
         own = length > SCRATCH_BYTES
         buffer = memoryview(bytearray(length)) if own else self._device.scratch[:length]
         try:
@@ -164,7 +162,7 @@ class RealFile:
         return bytes(buffer[:count])
 
     def _read_cached(self, buffer: memoryview, offset: int) -> int:
-        """Read what the page cache has of the beginning."""
+        """Read the prefix of the range that is in the page cache."""
         try:
             return linux.pread_nowait(self._descriptor, buffer, offset)
         except BlockingIOError:
@@ -178,8 +176,8 @@ class RealFile:
         return count == length or offset + count >= self.size()
 
     def _read_ahead(self, offset: int, length: int) -> None:
-        """Large reads follow each other: have the kernel fetch the next one meanwhile. By itself it
-        reads 128 KiB ahead."""
+        """After consecutive large reads, make the kernel prefetch the next one. Its own read-ahead
+        is only 128 KiB."""
         if offset == self._stream_end:
             with contextlib.suppress(OSError):  # advice: posix_fadvise(2)
                 os.posix_fadvise(self._descriptor, offset + length, length, os.POSIX_FADV_WILLNEED)
@@ -257,10 +255,10 @@ class RealFile:
         try:
             return os.fstat(self._descriptor).st_size
         except OSError as error:
-            self._fail(error, "asking for the size of")
+            self._fail(error, "reading the size of")
 
     def data_ranges(self) -> list[tuple[int, int]]:
-        # lseek(2): ENXIO behind the last data; a file system without holes reports all as data.
+        # lseek(2): ENXIO after the last data. A file system without holes reports only data.
         found: list[tuple[int, int]] = []
         end = 0
         try:
@@ -286,7 +284,7 @@ class RealFile:
         try:
             os.posix_fallocate(self._descriptor, offset, length)
         except OSError as error:
-            self._fail(error, "allocating room in")
+            self._fail(error, "allocating space in")
 
     def close(self) -> None:
         self._closing = True
@@ -319,7 +317,7 @@ def _behind(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
 
 
 class RealDisk:
-    """A directory of this machine. All its files share what is known about the device.
+    """A local directory. All its files share the measurements of the device.
 
     ``file_mode``: the permissions of new files, before the umask.
     """
@@ -352,9 +350,9 @@ class RealDisk:
         try:
             os.makedirs(full, mode=0o700, exist_ok=True)
         except FileExistsError:
-            raise TideError(Code.NOT_A_DIRECTORY, f"making the folder {full}") from None
+            raise TideError(Code.NOT_A_DIRECTORY, f"creating the directory {full}") from None
         except OSError as error:
-            raise translate(error, "making the folder", full) from None
+            raise translate(error, "creating the directory", full) from None
 
     def rename(self, path: str, new_path: str) -> None:
         full, new_full = self._full(path), self._full(new_path)
@@ -387,13 +385,13 @@ class RealDisk:
             finally:
                 os.close(descriptor)
         except OSError as error:
-            raise translate(error, "syncing the folder", full) from None
+            raise translate(error, "syncing the directory", full) from None
 
     def space(self) -> DiskSpace:
         try:
             found = os.statvfs(self._root)
         except OSError as error:
-            raise translate(error, "asking for the free space of", self._root) from None
+            raise translate(error, "reading the free space of", self._root) from None
         return DiskSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def boot_id(self) -> str:

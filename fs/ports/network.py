@@ -12,9 +12,11 @@ from ..codec import Buffer
 
 
 class Speaker(NamedTuple):
-    """Who the other side has proved to be: a process with this ``role`` in ``cluster``. ``number``:
-    the id of a server, or of what allows a client in. ``machine``: for a server on a machine that
-    was let in, the number of its access; 0: it is on the machine that has the authority."""
+    """The authenticated identity of a peer: a process with this ``role`` in ``cluster``.
+
+    ``number``: the id of a server, or the access number of a client. ``machine``: for a server on
+    an enrolled machine, that machine's access number; 0 on the machine that holds the authority.
+    """
 
     cluster: str
     role: str
@@ -23,14 +25,14 @@ class Speaker(NamedTuple):
 
 
 STRANGER = Speaker("", "", 0)
-"""The other side has proved nothing, though others do so on such connections."""
+"""A peer that has not authenticated, on a connection that uses authentication."""
 
 
 class Stream(Protocol):
     """One connection."""
 
     speaker: Speaker | None
-    """None: on such connections nobody has to prove anything."""
+    """The peer's identity. None on a connection that does not use authentication."""
 
     def receive_nowait(self, buffer: memoryview) -> int | None:
         """Read into ``buffer``; returns the number of bytes. 0: end of the stream. None: nothing
@@ -41,15 +43,15 @@ class Stream(Protocol):
         ...
 
     async def wait_readable(self, read: Callable[[], bool] | None = None) -> None:
-        """Return when something may have arrived.
+        """Wait until data may have arrived.
 
-        In place of returning, a stream may call ``read`` in a round (`rounds.py`) and go on
-        waiting, for as long as that returns True. This saves waking the task.
+        Instead of returning, a stream may call ``read`` in a round (`rounds.py`) and continue to
+        wait, for as long as ``read`` returns True. This avoids waking the task.
         """
         ...
 
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
-        """Send; returns how many bytes were accepted, maybe 0. TideError(DISCONNECTED) as above."""
+        """Send, and return the number of bytes accepted, possibly 0. Raises DISCONNECTED."""
         ...
 
     async def wait_writable(self) -> None: ...
@@ -73,9 +75,9 @@ class Listener(Protocol):
         ...
 
     async def accept_forever(self, handle: Callable[[Stream], Awaitable[None]]) -> None:
-        """Run ``handle`` in a task of its own for each connection, until cancelled.
+        """Run ``handle`` in a separate task for each connection, until cancelled.
 
-        After ``close`` it returns when the last connection has ended.
+        After ``close``, returns when the last connection has ended.
         """
         ...
 
@@ -88,10 +90,10 @@ class Network(Protocol):
     """Connections to other processes."""
 
     async def connect(self, address: str) -> Stream:
-        """Connect to the address of a host that answers first. TideError(DISCONNECTED) names the
-        address and the reason."""
+        """Connect to the host's address that answers first. Raises DISCONNECTED, which names the
+        address and the cause."""
         ...
 
     async def listen(self, address: str) -> Listener:
-        """Listen on all addresses of a host. TideError(INVALID) has reason and remedy."""
+        """Listen on all addresses of a host. Raises INVALID with cause and remedy."""
         ...

@@ -26,17 +26,17 @@ UNIX_PATH_MAX_BYTES = 107
 """sun_path has 108 bytes, one of them the final zero (unix(7))."""
 
 UNIX_SEND_BUFFER_BYTES = 2 * MIB
-"""Room for a large frame, so that it takes one wake-up of each side, not five. Linux grants less if
+"""Fits a large frame, which then takes one wake-up of each side, not five. Linux grants less if
 net.core.wmem_max is lower (socket(7)), and sizes the buffers of TCP itself."""
 
 BACKLOG = 512
 ACCEPT_PAUSE_S = 0.1
 
 UNHEARD_MAX_MS = 20_000
-"""How long the other side may acknowledge nothing before the connection is closed."""
+"""The connection is closed after this time without an acknowledgement from the peer."""
 
 PORT_TRIES = 10
-"""How often a port is chosen until it is free on all addresses of a host."""
+"""The number of attempts to find a port that is free on all addresses of a host."""
 
 NOT_HERE = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 
@@ -55,7 +55,7 @@ class Address(NamedTuple):
 
 
 def parse_address(text: str) -> Address:
-    """Parse an address; INVALID says what is wrong."""
+    """Parse an address. Raises INVALID with the cause."""
     kind, _, rest = text.partition(":")
     if kind == "unix":
         if not rest.startswith("/"):
@@ -64,7 +64,7 @@ def parse_address(text: str) -> Address:
             raise TideError(
                 Code.INVALID,
                 f"{text!r}: the path of a Unix socket has at most {UNIX_PATH_MAX_BYTES} bytes, "
-                f"this one has {len(os.fsencode(rest))}; use a folder with a shorter path",
+                f"this one has {len(os.fsencode(rest))}; use a directory with a shorter path",
             )
         return Address(text, rest, "", 0)
     host, _, port = rest.rpartition(":")
@@ -194,7 +194,8 @@ class RealListener:
         if self._sockets[0].fileno() < 0:
             return
         if self._path:
-            # First, while it is certainly ours: nobody replaces a socket that is listened on.
+            # Unlink first, while the file is certainly this listener's: a live socket is never
+            # replaced.
             with contextlib.suppress(OSError):
                 os.unlink(self._path)
         for listening in self._sockets:
@@ -347,7 +348,7 @@ def _tcp_name(peer: tuple[str, int]) -> str:
 
 
 def _remove_stale(parsed: Address) -> None:
-    """Remove the socket file of a server that has ended; INVALID when something else is there."""
+    """Remove the socket file of a server that has ended. Raises INVALID if the path is in use."""
     try:
         mode = os.stat(parsed.path).st_mode
     except FileNotFoundError:
@@ -376,8 +377,8 @@ def _cannot_listen(parsed: Address, error: OSError) -> TideError:
     remedies = {
         errno.EADDRINUSE: "another process listens there; stop it or choose another port",
         errno.EADDRNOTAVAIL: "no network interface of this machine has that address",
-        errno.EACCES: "permission denied; choose a port above 1023, or a folder you may write to",
-        errno.ENOENT: "the folder of the socket does not exist; make it first",
+        errno.EACCES: "permission denied; choose a port above 1023, or a writable directory",
+        errno.ENOENT: "the directory of the socket does not exist; create it first",
     }
     reason = remedies.get(error.errno or 0, error.strerror or str(error))
     return TideError(Code.INVALID, f"cannot listen on {parsed.text}: {reason}")

@@ -1,18 +1,18 @@
-"""Calls a function when a descriptor is readable, without a turn of trio's scheduler.
+"""Calls a function when a descriptor is readable, without a pass of trio's scheduler.
 
-To wake a task costs about as much as to answer a small request: trio arms the descriptor anew with
-epoll_ctl(2), and runs some 700 bytecodes. Most requests and replies need no task. So they are
-served where trio waits for I/O (the Reactor pattern), and the waiting goes on there until trio has
-something to do: a task can run, a deadline is due, or a descriptor of its own is ready. Threads and
-signals wake trio through such a descriptor.
+Waking a task costs about as much as answering a small request: trio rearms the descriptor with
+epoll_ctl(2), and runs some 700 bytecodes. Most requests and replies need no task. They are
+therefore served inside trio's wait for I/O (the Reactor pattern), and that wait continues until
+trio has work: a task is runnable, a deadline is due, or one of its own descriptors is ready.
+Threads and signals wake trio through such a descriptor.
 
-The functions run outside of any task. They may start and wake tasks, and cancel scopes; they must
-not use what asks for the current task, such as ``trio.Lock.acquire_nowait``.
+The functions run outside any task. They may start and wake tasks, and cancel scopes. They must not
+call anything that needs the current task, such as ``trio.Lock.acquire_nowait``.
 
-This is the only file that knows private names of trio: the reactor takes the place of trio's epoll
-object (``EpollIOManager.get_events`` in trio/_core/_io_epoll.py), and waits for that like for any
-other descriptor (epoll(7), question 3). If the names are gone, each descriptor is waited for by its
-task, which is slower and right; `tests/fs/ports/test_reactor.py` fails then.
+This is the only module that uses private names of trio. The reactor replaces trio's epoll object
+(``EpollIOManager.get_events`` in trio/_core/_io_epoll.py), and polls that object like any other
+descriptor (epoll(7), question 3). If a release of trio lacks the names, each task waits for its own
+descriptor, which is correct but slower; `tests/fs/ports/test_reactor.py` then fails.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import trio
 from .rounds import run_round
 
 EVENTS_MAX = 64
-"""So many descriptors are served in one round. epoll_wait(2) gives the others their turn next."""
+"""The most descriptors served in one round. epoll_wait(2) returns the others next."""
 
 Events = list[tuple[int, int]]
 
@@ -37,11 +37,11 @@ class _Watch(NamedTuple):
     task: trio.lowlevel.Task
     ready: Callable[[], bool]
     errors: list[Exception]
-    """What the task raises, if there is one."""
+    """The exception that the task raises when it wakes, if any."""
 
 
 class _Reactor:
-    """That of one run of trio. AttributeError: this release of trio has other private names."""
+    """The reactor of one trio run. Raises AttributeError if trio's private names have changed."""
 
     def __init__(self) -> None:
         runner: Any = trio._core._run.GLOBAL_RUN_CONTEXT.runner
@@ -66,7 +66,7 @@ class _Reactor:
         self._trios.close()
 
     def poll(self, timeout_s: float, count_max: int) -> Events:
-        """The events of trio's own descriptors."""
+        """Dispatch the watched descriptors until trio has work, and return trio's own events."""
         while events := self._epoll.poll(timeout_s, EVENTS_MAX):
             run_round(self._dispatch, events)
             if self._trios_is_ready:
@@ -113,7 +113,7 @@ class _Reactor:
             self._end(descriptor, watch, trio.ClosedResourceError())
 
     def _end(self, descriptor: int, watch: _Watch, *errors: Exception) -> None:
-        """Wake the task, unless that was done: its function may have cancelled it."""
+        """Wake the task, unless it is already awake because its function cancelled it."""
         if self._watches.get(descriptor) is watch:
             self._forget(descriptor)
             trio.lowlevel.reschedule(watch.task)
@@ -142,9 +142,9 @@ def _installed() -> _Reactor | None:
 
 async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
     """Call ``ready`` in a round (`rounds.py`) whenever the descriptor is readable, until it returns
-    False or raises. It may find nothing to read.
+    False or raises. ``ready`` may find nothing to read.
 
-    This may also return, as trio's function of this name does, in place of a call.
+    Like trio's function of the same name, this may also return instead of calling ``ready``. Raises
     ClosedResourceError after ``notify_closing``.
     """
     reactor = _installed()
@@ -155,7 +155,7 @@ async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
 
 
 def notify_closing(descriptor: int) -> None:
-    """The descriptor is about to be closed: end all waiting for it, here and in trio."""
+    """End all waits, in the reactor and in trio, for a descriptor that is about to be closed."""
     reactor = _reactor.get(None)
     if reactor is not None:
         reactor.closing(descriptor)

@@ -1,6 +1,6 @@
 """Replace a small file as a whole: after a crash it has the old content or the new one.
 
-The steps, and what each is for:
+The steps:
 
 1. Write the new content to a temporary file and sync it. Without the sync the rename may reach the
    disk before the content, and a crash leaves an empty file (Linux, Documentation/admin-guide/
@@ -16,7 +16,7 @@ from .disk import Disk
 
 
 async def replace_file(disk: Disk, path: str, content: Sequence[Buffer]) -> None:
-    """Make ``content`` the whole content of the file at ``path``, or make the file.
+    """Replace the content of the file at ``path``, creating the file if necessary.
 
     The new content is on stable storage when this returns. After a TideError the file has the old
     content or the new one. A crash may leave the temporary file; the next call overwrites it.

@@ -1,7 +1,7 @@
-"""Rounds: work that several arrivals can share is done once, after all of them.
+"""Rounds: batch the work that several incoming events can share, and do it once.
 
-A round handles what has arrived, without an await. Its handlers put off calls until its end: one
-send for many frames, one sync for many writes. A task could do the same, but only a turn of trio's
+A round handles all pending input without an await. Its handlers defer calls to its end: one send
+for many frames, one sync for many writes. A task could do the same, but only one pass of trio's
 scheduler later.
 """
 
@@ -10,17 +10,17 @@ from collections.abc import Callable
 
 
 class _Present(threading.local):
-    """Each thread may have an event loop of its own."""
+    """The current round of this thread. Each thread may have its own event loop."""
 
     put_off: list[Callable[[], None]] | None = None
-    """None: there is no round."""
+    """The deferred calls; None outside a round."""
 
 
 _present = _Present()
 
 
 def run_round(handle: Callable[..., object], *arguments: object) -> None:
-    """Call ``handle``, and then what it has put off, in order. Within a round it is a part of that
+    """Call ``handle``, then the calls that it deferred, in order. A nested round joins the outer
     one."""
     if _present.put_off is not None:
         handle(*arguments)
@@ -38,7 +38,7 @@ def run_round(handle: Callable[..., object], *arguments: object) -> None:
 
 
 def at_end_of_round(call: Callable[[], None]) -> bool:
-    """Put off a call, which must not raise. False: there is no round, and it will not be made."""
+    """Defer a call, which must not raise. Outside a round, drop the call and return False."""
     put_off = _present.put_off
     if put_off is None:
         return False

@@ -1,1 +1,1 @@
-"""What every process needs: configuration, the identity file, signals."""
+"""Process infrastructure: configuration, the identity file, signals."""

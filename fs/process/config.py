@@ -18,18 +18,18 @@ from .quantities import parse_duration, parse_size
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The keys of a configuration file. An unknown key is an error, not ignored."""
+    """The base class of configuration records. An unknown key is an error."""
 
 
 C = TypeVar("C", bound=Config)
 
 
 class Size(int):
-    """Bytes; in the file a number, or text such as "64 MiB"."""
+    """A size in bytes. The file gives a number, or text such as "64 MiB"."""
 
 
 class Duration(int):
-    """Milliseconds; in the file text such as "5s" or "250ms"."""
+    """A duration in milliseconds. The file gives text such as "5s" or "250ms"."""
 
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
@@ -41,7 +41,8 @@ PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})
 
 
 def load(path: str | Path, kind: type[C]) -> C:
-    """Read the file as a ``kind``. BAD_CONFIG names the file, the key and what was expected."""
+    """Load the file as a ``kind``. Raises BAD_CONFIG, which names the file, key and expected
+    value."""
     try:
         text = Path(path).read_text(encoding="utf-8")
     except OSError as error:
@@ -75,7 +76,9 @@ def _expanded(value: object, name: str, key: str) -> object:
     path = value if "\0" in value else os.path.expanduser(value)
     if path.startswith("~"):
         home = value.partition("/")[0]
-        raise _bad(name, f"the key {key!r}: {home!r} is no home directory; give an absolute path")
+        raise _bad(
+            name, f"the key {key!r}: {home!r} is not a home directory; give an absolute path"
+        )
     return path
 
 
@@ -107,7 +110,7 @@ _TYPES = {
 
 
 def _in_words(message: str, kind: type[Config]) -> str:
-    """The message of msgspec as a sentence about a key."""
+    """Rephrase a validation message of msgspec as a sentence about a key."""
     what, _, place = message.partition(" - at ")
     place = place.strip("`").removeprefix("$").removeprefix(".")
     if found := re.fullmatch(r"Object contains unknown field `(.+)`", what):

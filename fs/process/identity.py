@@ -1,7 +1,7 @@
-"""The identity file of a data directory: which server it belongs to, and in which format it is.
+"""The identity file of a data directory, which records its server and its format.
 
-It is written last when a directory is formatted. So a directory without it contains nothing of
-value.
+The file is written last when a directory is formatted, so a directory without it contains nothing
+of value.
 """
 
 import json
@@ -23,10 +23,10 @@ _HARMLESS = frozenset({LOCK, temporary_path(IDENTITY), "lost+found"})
 
 
 async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[str, Any] | None:
-    """Read the identity file, which must be that of this server; None: there is no file.
+    """Read the identity file, which must belong to this server. Return None if there is no file.
 
-    ``directory`` is the name of the directory in messages. FOREIGN_FOLDER says which server it
-    belongs to; CORRUPT: the file cannot be read.
+    ``directory`` names the directory in messages. Raises FOREIGN_FOLDER if it belongs to another
+    server, and CORRUPT if the file cannot be parsed.
     """
     if not disk.exists(IDENTITY):
         return None
@@ -43,7 +43,7 @@ async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[
         raise TideError(
             Code.FOREIGN_FOLDER,
             f"{directory} is in format {found.get('format')}, this version of TideFS reads format"
-            f" {FORMAT}: use the version that made the folder",
+            f" {FORMAT}: use the version that created the directory",
         )
     for key in ("role", "cluster", "server"):
         ours = getattr(identity, key)
@@ -57,7 +57,8 @@ async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[
 
 
 def _shown(value: object) -> str:
-    """A server id as `tidefs status` shows it, and as configuration files have it."""
+    """Format a value. A server id is shown both as in `tidefs status` and as in configuration
+    files."""
     if isinstance(value, int):
         return f"{server_name(ServerId(value))} (decimal {value})"
     return str(value)
@@ -72,8 +73,7 @@ async def is_ours(disk: Disk, identity: Identity, directory: str) -> bool:
 
 
 def strange_names(disk: Disk, known: Iterable[str] = ()) -> list[str]:
-    """The names in a directory without identity file that an interrupted formatting did not
-    leave."""
+    """Return the names in an unformatted directory that an interrupted format cannot explain."""
     return sorted(set(disk.names("")) - _HARMLESS - set(known))
 
 
@@ -82,7 +82,7 @@ def not_vacant(directory: str, strange: list[str]) -> TideError:
     return TideError(
         Code.FOREIGN_FOLDER,
         f"{directory} holds {', '.join(strange[:3])} and no file called {IDENTITY}: it is not a"
-        " data folder of TideFS; use an empty or a new folder",
+        " TideFS data directory; use an empty or a new directory",
     )
 
 

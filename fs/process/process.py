@@ -35,8 +35,8 @@ created files."""
 
 @contextmanager
 def locked(directory: str, role: str) -> Iterator[int]:
-    """Lock the data directory for this process, and make it if missing; the descriptor of the lock
-    file. BUSY: it is in use."""
+    """Lock the data directory, creating it if missing, and yield the descriptor of the lock file.
+    Raises BUSY if another process holds the lock."""
     try:
         os.makedirs(directory, mode=0o700, exist_ok=True)
         path = os.path.join(directory, LOCK)
@@ -44,7 +44,7 @@ def locked(directory: str, role: str) -> Iterator[int]:
     except OSError as error:
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"{directory} cannot be used ({error.strerror}): use another folder",
+            f"{directory} cannot be used ({error.strerror}): use another directory",
         ) from None
     try:
         try:
@@ -71,7 +71,7 @@ async def stop_at_signal(
 
 
 def tell_ready(path: str, addresses: list[str]) -> None:
-    """Tell the parent process that this one listens, by the file in the configuration."""
+    """Signal readiness to the parent process by writing the configured ``ready_file``."""
     if path:
         new = Path(path + ".new")
         new.write_text(json.dumps({"pid": os.getpid(), "addresses": addresses}) + "\n")
@@ -87,10 +87,10 @@ def allow_many_files() -> None:
 
 
 def use_memory_freely() -> None:
-    """Let the C library keep freed memory, and collect garbage less often.
+    """Make the C library retain freed memory, and collect garbage less often.
 
-    Each payload arrives in a new buffer of up to 4 MiB. To map, fault in and unmap that memory
-    costs more than to copy the payload.
+    Each payload arrives in a new buffer of up to 4 MiB. Mapping, faulting in and unmapping that
+    memory costs more than copying the payload.
     """
     gc.set_threshold(*COLLECT_AFTER)
     with contextlib.suppress(AttributeError, OSError):  # another C library

@@ -1,1 +1,1 @@
-"""The RPC protocol: frames, connections, requests both ways."""
+"""The RPC protocol: frames, connections, and requests in both directions."""

@@ -8,7 +8,7 @@ class Backoff:
     """The delays of one series of attempts.
 
     Each is drawn from the upper half of an interval that doubles, so that clients that failed
-    together do not return together.
+    together do not retry together.
     """
 
     def __init__(
@@ -29,7 +29,7 @@ class Backoff:
         self._left = steady
 
     def next_ms(self, at_least_ms: int = 0) -> int:
-        """The next delay in milliseconds. ``at_least_ms``: what a BUSY server asked for."""
+        """Return the next delay in milliseconds. ``at_least_ms``: the delay of a BUSY error."""
         bound_ms = self._bound_ms
         if self._left:
             self._left -= 1
@@ -39,6 +39,6 @@ class Backoff:
         return max(drawn_ms, at_least_ms)
 
     def reset(self) -> None:
-        """An attempt succeeded: start again with the first interval."""
+        """Restart from the first interval, after a successful attempt."""
         self._bound_ms = self._first_ms
         self._left = self._steady

@@ -1,4 +1,4 @@
-"""One end of a connection: handshake, requests, replies, deadlines, credits. No socket in here.
+"""One end of a connection: handshake, requests, replies, deadlines, credits. No I/O.
 
 Received frames go in through ``received``. Frames to send are in ``out`` until ``sent`` removes
 them. Time is an argument (nanoseconds of a monotonic clock); ``next_deadline`` says when to call
@@ -14,9 +14,9 @@ Both sides send requests and replies, pipelined and in any order. Headers are ms
     [NOTICE, method, fields]
 
 Requests are numbered from 1 in each direction. A number is served only once, so a duplicate frame
-is harmless. So is a reply that nobody waits for, because its call was cancelled, timed out, or was
-answered before. Each side may have ``credits`` requests in flight. The caller keeps further
-requests waiting; the callee answers them BUSY. Both do the same while too many bytes are unsent.
+is harmless. A reply is ignored if its call was cancelled, has timed out, or was already
+answered. Each side may have ``credits`` requests in flight. The caller queues further
+requests; the callee answers them with BUSY. Both do the same while too many bytes are unsent.
 
 A client's timeouts follow progress: a call that waits behind a transfer gets its whole timeout
 again whenever that transfer advances (``progressed``).
@@ -62,10 +62,10 @@ DEADLINES_KEPT = 256
 BULK_BYTES = 64 * KIB
 
 DETAIL_MAX = 4_096
-"""The longest detail of an error that is sent, and believed: it may be logged."""
+"""The maximum length of an error detail, sent or received, because it may be logged."""
 
 Sink = Callable[[Any, memoryview], None]
-"""Gets the outcome of one call, the reply or a TideError, and the payload. Never raises."""
+"""Receives the outcome of one call (the reply or a TideError) and the payload. Never raises."""
 
 
 class RefusedError(TideError):
@@ -77,7 +77,7 @@ class BadNoticeError(TideError):
 
 
 class State(Enum):
-    """The life of a connection: GREETING -> OPEN -> CLOSED, or GREETING -> CLOSED."""
+    """The states of a connection: GREETING -> OPEN -> CLOSED, or GREETING -> CLOSED."""
 
     GREETING = "greeting"
     OPEN = "open"
@@ -85,7 +85,7 @@ class State(Enum):
 
 
 _OPEN = State.OPEN
-"""To look up a member of an Enum costs as much as a call."""
+"""An alias for speed: looking up a member of an Enum costs as much as a call."""
 
 
 class Mutation(NamedTuple):
@@ -97,7 +97,8 @@ class Mutation(NamedTuple):
 
 
 class Asked(msgspec.Struct, eq=False):
-    """A request that must be answered with ``answer`` or ``fail`` and its number, or a notice."""
+    """A received notice, or a received request that needs ``answer`` or ``fail`` with its
+    number."""
 
     number: int
     request: Request[Any]
@@ -106,7 +107,7 @@ class Asked(msgspec.Struct, eq=False):
 
 
 class Call(msgspec.Struct, eq=False):
-    """A request of this side. ``frame`` is kept here until there is a credit."""
+    """An outgoing request. ``frame`` holds the encoded request until a credit is free."""
 
     number: int
     request: Request[Any]
@@ -114,7 +115,7 @@ class Call(msgspec.Struct, eq=False):
     deadline_ns: int
     sink: Sink
     is_alone: bool
-    """No other call was in progress, and nothing was unsent."""
+    """The connection was idle when the call began: no other call, and no unsent data."""
     frame: list[Buffer] | None = None
     is_bulk: bool = False
     """Its payload is large enough to delay later calls on a slow link."""
@@ -145,15 +146,14 @@ class Connection:
         self._expected_role = expected_role
         self._identity = identity
         self._close_reason = "the connection is closed"
-        # Calls of this side. Invariant: _held is empty, or no credit is left, or too much is
-        # unsent.
+        # Outgoing calls. Invariant: _held is empty, or no credit is left, or too much is unsent.
         self._credits = identity.credits if identity else CREDITS_PER_CONNECTION
         self._last_number = 0
         self._flying: dict[int, Call] = {}
         self._held: OrderedDict[int, Call] = OrderedDict()
         self._deadlines: list[tuple[int, int]] = []
         self._deadlines_max = DEADLINES_KEPT
-        # Requests of the other side.
+        # Incoming requests.
         self._serving: set[int] = set()
         self._serving_max = self._credits
         self._seen_highest = 0
@@ -227,14 +227,14 @@ class Connection:
         return call
 
     def forget(self, call: Call) -> None:
-        """Nobody waits for this call any more: ignore its reply."""
+        """Abandon a call, so that its reply is ignored."""
         if self._flying.pop(call.number, None) is not None:
             self.release_held()
         else:
             self._held.pop(call.number, None)
 
     def release_held(self) -> None:
-        """Send calls that were kept back, as far as credits and unsent bytes allow."""
+        """Send queued calls, as far as the credits and the send backlog allow."""
         while self._held and self._may_send():
             _, call = self._held.popitem(last=False)
             assert call.frame is not None
@@ -246,7 +246,8 @@ class Connection:
         return len(self._flying) < self._credits and self.unsent_bytes <= SEND_BACKLOG_BUSY_BYTES
 
     def tell(self, notice: Notice, payload: Sequence[Buffer] = ()) -> bool:
-        """Send a notice. False: dropped, because closed or too much is unsent. TOO_LARGE."""
+        """Send a notice. Return False if it was dropped, because the connection is closed or
+        backlogged. Raises TOO_LARGE."""
         if self.state is not _OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
             return False
         self._put(encode((NOTICE, notice.METHOD, as_sent(notice)), payload))
@@ -259,7 +260,7 @@ class Connection:
         self.unsent_bytes += sum(map(len, frame))
 
     def sent(self, count: int) -> None:
-        """The network accepted this many bytes of ``out``."""
+        """Remove ``count`` bytes that the network has accepted from ``out``."""
         self.unsent_bytes -= count
         if self.unsent_bytes == 0:
             self.out.clear()
@@ -283,15 +284,15 @@ class Connection:
     # --- replies -----------------------------------------------------------------------------
 
     def answer(self, number: int, reply: Message, payload: Sequence[Buffer] = ()) -> bool:
-        """Reply to the request ``number``; whether all are answered then. After TOO_LARGE it is
-        still unanswered."""
+        """Reply to the request ``number``, and return whether no request is left unanswered. After
+        TOO_LARGE, the request is still unanswered."""
         if number in self._serving:
             self._put(encode((REPLY, number, as_sent(reply)), payload))
             self._serving.remove(number)
         return not self._serving
 
     def fail(self, number: int, error: TideError) -> bool:
-        """The same with an error."""
+        """Like ``answer``, but reply with an error."""
         if number in self._serving:
             self._serving.remove(number)
             self._send_error(number, error)
@@ -310,8 +311,8 @@ class Connection:
         return deadlines[0][0] if deadlines else None
 
     def progressed(self, now_ns: int, after: int) -> None:
-        """Restart the timeouts of the calls behind the number ``after``. Later calls never extend
-        an earlier one, so a call that the other side does not answer still times out."""
+        """Restart the timeouts of the calls numbered above ``after``. Later calls never extend an
+        earlier one, so a call that the peer does not answer still times out."""
         self.transferred = 0
         for call in (*self._flying.values(), *self._held.values()):
             if call.number > after:
@@ -335,7 +336,7 @@ class Connection:
             )
 
     def _drop_old_deadlines(self) -> None:
-        """Entries of answered calls stay in the heap until there are too many."""
+        """Rebuild the heap of deadlines without the entries of answered calls."""
         calls = (*self._flying.values(), *self._held.values())
         self._deadlines[:] = sorted((call.deadline_ns, call.number) for call in calls)
         self._deadlines_max = 2 * len(calls) + DEADLINES_KEPT
@@ -364,7 +365,7 @@ class Connection:
                 _, method, fields = header
                 return self._told(method, fields, frame.payload)
             if what == NOTICE and self._hello is not None:
-                return None  # the welcome before it was lost; a notice may be lost, too
+                return None  # the preceding Welcome was lost, and a notice may be dropped
             if what == ERROR and self.state is _OPEN:
                 _, number, code, detail, delay_ms = header
                 self._failed(number, code, detail, delay_ms)
@@ -472,7 +473,8 @@ class Connection:
             self._seen = (self._seen << 1 | 1) & SEEN_WINDOW
         elif ahead > 0:
             self._seen = (self._seen << min(ahead, SEEN_WINDOW.bit_length()) | 1) & SEEN_WINDOW
-        elif -ahead >= SEEN_WINDOW.bit_length():  # before any shift: it may be any number
+        # checked before any shift, as the number is untrusted
+        elif -ahead >= SEEN_WINDOW.bit_length():
             return False
         else:
             bit = 1 << -ahead
@@ -520,5 +522,5 @@ def _code(number: object) -> Code:
 
 
 def _words(detail: object) -> str:
-    """The detail of an error that the other side sent."""
+    """Sanitise the error detail that the peer sent."""
     return detail[:DETAIL_MAX] if isinstance(detail, str) else shown(detail)

@@ -1,4 +1,4 @@
-"""Frames: a byte stream is divided into headers and raw payloads. No socket in here.
+"""Framing: divides a byte stream into headers and raw payloads. No I/O.
 
 A frame is a prefix of 20 bytes, a msgpack header and a raw payload::
 
@@ -10,7 +10,7 @@ so that it detects a flipped bit anywhere.
 ``encode`` joins the parts of a small frame, which costs less than to check and send them one by
 one; the payload of a large frame is never copied. ``FrameReader`` provides the memory to receive
 into. All connections of a process share a buffer for small frames, and each keeps only the
-beginning of a frame that is not complete. A large frame gets memory of its own as soon as its
+beginning of a frame that is not complete. A large frame gets a dedicated buffer as soon as its
 prefix is known, and the rest of it is received there.
 """
 
@@ -43,7 +43,7 @@ class Frame(msgspec.Struct, eq=False):
 
 
 def encode(header: object, payload: Sequence[Buffer] = ()) -> list[Buffer]:
-    """The buffers of one frame. TOO_LARGE when the other side would refuse it."""
+    """Encode one frame as a list of buffers. Raises TOO_LARGE if the peer would refuse it."""
     packed = pack(header)
     header_bytes, payload_bytes = len(packed), sum(map(len, payload)) if payload else 0
     seed = header_bytes << 32 | payload_bytes
@@ -56,8 +56,8 @@ def encode(header: object, payload: Sequence[Buffer] = ()) -> list[Buffer]:
 
 
 _free_pools: list[memoryview] = []
-"""Buffers that nobody receives into at the moment. There is one for each thread, and for each
-connection that is read while the frames of another one are being processed."""
+"""Idle receive buffers. There is one for each thread, and one for each connection that is read
+while the frames of another are being processed."""
 
 
 class FrameReader:
@@ -65,19 +65,19 @@ class FrameReader:
 
     Receive into ``buffer()``, then iterate over all of ``received(count)``, or call
     ``received_nothing()``; at the end of the stream call ``finish()``. A TideError from any of them
-    ends the stream, because the next frame cannot be found behind a broken one.
+    ends the stream, because the next frame cannot be found after a broken one.
     """
 
     def __init__(self) -> None:
-        self._pool: memoryview | None = None  # while something is received
-        self._rest = b""  # the bytes that are not yet a frame
+        self._pool: memoryview | None = None  # the shared buffer, during a receive
+        self._rest = b""  # the beginning of an incomplete frame
         self._body: memoryview | None = None  # of a large frame that is being received
         self._body_filled = 0
         self._body_prefix = (0, 0, 0)
 
     @property
     def is_in_large_frame(self) -> bool:
-        """Whether a frame has begun that has memory of its own."""
+        """Whether a large frame is partly received into its dedicated buffer."""
         return self._body is not None
 
     def buffer(self) -> memoryview:
@@ -94,7 +94,7 @@ class FrameReader:
         return self._pool[len(self._rest) :]
 
     def received_nothing(self) -> None:
-        """Give the buffer back: nothing has arrived."""
+        """Release the shared buffer after a receive that returned no data."""
         if self._pool is not None:
             _free_pools.append(self._pool)
             self._pool = None
@@ -149,7 +149,7 @@ class FrameReader:
             self.received_nothing()
 
     def finish(self) -> None:
-        """The stream has ended: MALFORMED when it ended within a frame."""
+        """Handle the end of the stream. Raises MALFORMED if it ended within a frame."""
         self.received_nothing()
         if self._body is not None:
             raise TideError(
@@ -182,7 +182,7 @@ def _open_frame(prefix: tuple[int, int, int], body: memoryview, kept: memoryview
     if checksum(body, header_bytes << 32 | payload_bytes) != digest:
         raise TideError(
             Code.BAD_CHECKSUM,
-            f"a frame of {header_bytes} + {payload_bytes} bytes was damaged on its way",
+            f"a frame of {header_bytes} + {payload_bytes} bytes was damaged in transit",
         )
     if payload_bytes == 0:
         return Frame(unpack(body), EMPTY)

@@ -1,7 +1,7 @@
-"""The handshake: which processes may talk to each other, decided by pure functions.
+"""The handshake: pure functions that decide whether two processes are compatible.
 
-The side that connects sends ``Hello``; the other answers with ``Welcome`` or ``Refusal``. Each
-refusal has the reason and the remedy.
+The connecting side sends ``Hello``; the other side answers with ``Welcome`` or ``Refusal``. Each
+refusal states the cause and the remedy.
 """
 
 from reprlib import Repr
@@ -18,7 +18,7 @@ _REPR.maxlevel = 3
 
 
 class Identity(NamedTuple):
-    """A process. ``server`` is 0 for a client, ``cluster`` ANY_CLUSTER while unknown."""
+    """The identity of a process. ``server`` is 0 for a client; ``cluster`` may be ANY_CLUSTER."""
 
     cluster: str
     role: str
@@ -37,7 +37,7 @@ class Identity(NamedTuple):
 
 
 def welcome(identity: Identity, hello: Hello) -> Welcome:
-    """The answer to ``hello``; TideError: it is refused."""
+    """Return the answer to ``hello``, or raise TideError to refuse it."""
     if hello.role not in ROLES:
         raise TideError(
             Code.WRONG_ROLE, f"{shown(hello.role)} is not a role (there are {', '.join(ROLES)})"
@@ -83,8 +83,8 @@ def describe(speaker: Hello | Welcome, address: str) -> str:
 
 
 def shown(value: object) -> str:
-    """What the other side sent, for a message: like ``repr``, but of a long or deep value only the
-    beginning."""
+    """Format a value from the peer for a message: like ``repr``, but limited in length and
+    depth."""
     return _REPR.repr(value)[:SHOWN_MAX]
 
 

@@ -1,4 +1,4 @@
-"""Happy Eyeballs (RFC 8305): start attempts one after the other; the first success counts."""
+"""Happy Eyeballs (RFC 8305): staggers attempts, and takes the first success."""
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,11 +24,11 @@ async def first_success(
     timeout_ms: int,
     give_back: Callable[[T], object] = lambda result: None,
 ) -> tuple[int, T]:
-    """The first result, and the number of its attempt.
+    """Return the index and the result of the first successful attempt.
 
-    The next attempt starts when one has failed, or after ``timeout_ms`` without a result.
-    ``give_back`` gets further results that arrive at the same moment. AllFailedError when there is
-    no result.
+    The next attempt starts when one fails, or after ``timeout_ms`` without a result. ``give_back``
+    receives any surplus results that arrive simultaneously. Raises AllFailedError if all attempts
+    fail.
     """
     if len(attempts) == 1:
         try:

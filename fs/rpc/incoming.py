@@ -49,7 +49,7 @@ class Incoming(msgspec.Struct, eq=False):
 Handler = Callable[[Incoming], Awaitable[None] | None]
 """The handler of incoming requests. It is called in the read loop of the connection, so it must not
 take long. It answers at once, keeps the ``Incoming`` for later, or returns an awaitable, which runs
-in a task of its own. A TideError that it raises is the answer. For a notice the error is logged,
+in a separate task. A TideError that it raises is the answer. For a notice the error is logged,
 once for each kind and code."""
 
 

@@ -1,11 +1,12 @@
-"""RPC connections as trio tasks, around the protocol in ``connection``.
+"""Runs RPC connections as trio tasks, around the protocol in ``connection``.
 
-A read pass processes what has arrived, passes requests to the handler and replies to their callers,
-and then sends everything that resulted with one system call. It is part of a round
-(`fs/ports/rounds.py`), at whose end other connections send what it has given them. One task waits
-for something to read. A second one sends what was requested outside of rounds, many small frames
-together, and what the network did not accept at once. A third one waits for the next deadline. A
-request needs no task of its own unless its handler returns an awaitable.
+A read pass processes the received data, passes requests to the handler and replies to their
+callers, and then sends all resulting frames with one system call. It is part of a round
+(`fs/ports/rounds.py`), at whose end other connections send the frames that the pass queued on them.
+
+Each connection has three tasks. One waits for input. The second sends the frames that were queued
+outside rounds, in batches, and data that the network did not accept immediately. The third waits
+for the next deadline. A request needs its own task only if its handler returns an awaitable.
 """
 
 import logging
@@ -37,9 +38,9 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 
 READS_PER_PASS = 16
-"""How often one pass receives before other tasks run."""
+"""The maximum number of receive calls in one pass, before other tasks run."""
 SLOW_FRAME_MS = 250
-"""A frame that takes longer to arrive shows that the link delays replies, not the other side."""
+"""A frame that takes longer to arrive shows that the link, not the peer, is delaying replies."""
 
 
 class Peer:
@@ -55,7 +56,7 @@ class Peer:
         on_open: "Callable[[Peer], None] | None" = None,
         once: Once | None = None,
     ) -> None:
-        """``once`` logs problems with the other sides of several connections, each kind once."""
+        """``once`` deduplicates warnings across several connections."""
         self.closed = False
         self._clock = clock
         self._stream = stream
@@ -97,12 +98,12 @@ class Peer:
 
     @property
     def speaker(self) -> Speaker | None:
-        """Who the other side has proved to be: see ``Stream``."""
+        """The authenticated identity of the peer: see ``Stream``."""
         return self._stream.speaker
 
     @property
     def oldest_call(self) -> int:
-        """Changes when calls of this side are answered; 0: none is in progress."""
+        """The number of the oldest unanswered outgoing call, or 0. It changes as calls complete."""
         return self._connection.oldest_call
 
     def __repr__(self) -> str:
@@ -251,9 +252,9 @@ class Peer:
         if self._in_pass or not self._connection.out:
             return  # the pass is about to send
         if self._blocked:
-            self._limit_backlog()  # another task waits until it can send
+            self._limit_backlog()  # the sending task is waiting for the socket
         elif alone:
-            # nothing else is in progress: to wait for more frames would only cost time
+            # Nothing else is in progress, so waiting for more frames would only add latency.
             self._send()
         elif not at_end_of_round(self._send_unless_blocked):
             self._send_bell.ring()
@@ -265,7 +266,7 @@ class Peer:
             self._send()
 
     def _send(self) -> None:
-        """Pass to the network what it accepts; the sending task does the rest."""
+        """Send as much as the network accepts; the sending task sends the rest."""
         connection = self._connection
         if not connection.out or self._broken:
             return
@@ -282,7 +283,8 @@ class Peer:
             self._limit_backlog()
 
     def _limit_backlog(self) -> None:
-        """Whoever asks and does not read must not fill the memory."""
+        """Close the connection if a peer that sends requests and does not read would exhaust
+        memory."""
         unsent_bytes = self._connection.unsent_bytes
         if unsent_bytes > SEND_BACKLOG_MAX_BYTES and not self.closed:
             reason = f"the other side does not read: {unsent_bytes} bytes are unsent"
@@ -381,13 +383,13 @@ class Peer:
         if connection.follows_progress:
             self._note_progress()
         if self._stream.speaker is STRANGER and self._reader.is_in_large_frame:
-            # Its memory would be his for the price of a prefix.
-            raise TideError(Code.MALFORMED, "a large frame of somebody without an identity")
+            # An anonymous peer could otherwise allocate memory by sending only a prefix.
+            raise TideError(Code.MALFORMED, "a large frame from a peer without an identity")
         # A short read has emptied the socket; new data wakes the task again.
         return count == len(buffer)
 
     def _note_progress(self) -> None:
-        """Bytes have arrived. A reply that has been arriving for long delays every other one."""
+        """Extend timeouts after a receive: a slowly arriving reply delays all other replies."""
         connection = self._connection
         if connection.transferred:
             self._arriving_since_ns = None
@@ -409,7 +411,7 @@ class Peer:
                 self._break_off(error)
             except Exception:
                 log.exception("%s: opening", self.name)
-                self.close("an internal error at its opening")
+                self.close("an internal error while opening the connection")
 
     # --- opening and closing -----------------------------------------------------------------
 
@@ -426,8 +428,8 @@ class Peer:
             self.close("this side is shutting down")
 
     def _break_off(self, error: TideError) -> None:
-        """Close the connection after invalid data, and tell both sides the reason."""
-        # Not the error itself: its traceback would keep what was received, maybe for long.
+        """Close the connection after invalid data. Log the reason, and send it to the peer."""
+        # Copy the error, whose traceback would keep the received data alive.
         self._refused = TideError(error.code, error.detail)
         if isinstance(error, RefusedError):
             self._say("%s: refused by the other side: %s", error)
@@ -445,7 +447,7 @@ class Peer:
             self._warn_once(str(error), message, self.name, error)
 
     def _warn_once(self, thing: str, message: str, *arguments: object) -> None:
-        """A stranger could do something else wrong each time: his machine is warned about once."""
+        """Warn once per key. An anonymous peer could vary its errors, so its key is its host."""
         if self.speaker is STRANGER:
             thing = self._stream.remote.rpartition(":")[0]
         self._once.warn(thing, message, *arguments)
@@ -484,9 +486,9 @@ async def connect(
     *,
     expected_role: str | None = None,
 ) -> Peer:
-    """Open a connection; its tasks run in ``nursery``. Returns after the handshake.
+    """Open a connection, whose tasks run in ``nursery``. Returns after the handshake.
 
-    TideError: DISCONNECTED when nobody answers; WRONG_CLUSTER, WRONG_PROTOCOL or WRONG_ROLE when
+    Raises DISCONNECTED if no server answers, and WRONG_CLUSTER, WRONG_PROTOCOL or WRONG_ROLE if
     either side refuses.
     """
     stream: Stream | None = None
@@ -505,7 +507,7 @@ async def connect(
         if peer.speaker not in (None, STRANGER) and peer.speaker.role != peer.remote.role:
             raise TideError(Code.WRONG_ROLE, f"{address} has the identity of another server")
     except BaseException:
-        peer.close("given up")
+        peer.close("the connection attempt was abandoned")
         raise
     return peer
 

@@ -1,4 +1,4 @@
-"""How one task wakes another, with the low-level functions of trio, which are the fastest."""
+"""Wakes tasks through the low-level functions of trio, which are the fastest."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from .frames import EMPTY
 
 
 class Doorbell:
-    """One task waits, any other may ring. A ring while nobody waits is kept."""
+    """An auto-reset event with one waiter. A signal is retained if no task is waiting."""
 
     def __init__(self) -> None:
         self._waiting: trio.lowlevel.Task | None = None

@@ -1,8 +1,8 @@
-"""The authority of a cluster, and the certificates that it issues (RFC 5280).
+"""The certificate authority of a cluster, and the certificates that it issues (RFC 5280).
 
-A certificate says which process of which cluster its holder is, as a URI. It does not expire: the
-servers decide at each connection who may still use them, by their own clock. So a wrong clock on
-another machine shuts nobody out.
+A certificate identifies its holder's cluster and process in a URI. It does not expire: the servers
+check access on each connection, by their own clock. A wrong clock on another machine therefore
+cannot lock that machine out.
 """
 
 from datetime import UTC, datetime
@@ -22,14 +22,14 @@ _UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # "no well-defined expi
 
 
 class Authority(NamedTuple):
-    """What signs the certificates of a cluster, in PEM. Who has the key can let anybody in."""
+    """The certificate and key of a cluster's authority, in PEM. The key can enrol any machine."""
 
     certificate: bytes
     key: bytes
 
 
 def new_key() -> bytes:
-    """A private key, in PEM."""
+    """Generate a private key, in PEM."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -47,7 +47,7 @@ def public_half(key: bytes) -> bytes:
 
 
 def new_authority(cluster: str) -> Authority:
-    """The authority of a new cluster, or of one that had none."""
+    """Create a certificate authority for a cluster."""
     key = new_key()
     private = private_key(key)
     name = _named(f"TideFS cluster {cluster}"[:64])
@@ -72,7 +72,7 @@ def new_authority(cluster: str) -> Authority:
 
 
 def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
-    """The key that a certificate can be for. INVALID for one that is none."""
+    """Parse a public key in PEM. Raises INVALID unless it is an elliptic-curve key."""
     try:
         public = serialization.load_pem_public_key(public_key)
     except (ValueError, UnsupportedAlgorithm):
@@ -83,7 +83,7 @@ def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
-    """A certificate for the holder of a key, in PEM. INVALID for a key that is none."""
+    """Issue a certificate, in PEM, for the holder of a key. Raises INVALID for an invalid key."""
     public = check_public_key(public_key)
     issuer = x509.load_pem_x509_certificate(authority.certificate).subject
     uri = x509.UniformResourceIdentifier(uri_of(speaker))
@@ -97,13 +97,13 @@ def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
 
 
 def uri_of(speaker: Speaker) -> str:
-    """How a certificate names its holder."""
+    """Return the URI that identifies the holder in a certificate."""
     machine = f".{speaker.machine:016x}" if speaker.machine else ""
     return f"{SCHEME}{speaker.cluster}/{speaker.role}/{speaker.number:016x}{machine}"
 
 
 def speaker_in(uris: list[str]) -> Speaker | None:
-    """The holder of a certificate with these URIs; None: it is not one of TideFS."""
+    """Return the identity in a certificate's URIs, or None if none is a TideFS URI."""
     for uri in uris:
         parts = uri.removeprefix(SCHEME).rsplit("/", 2)
         if uri.startswith(SCHEME) and len(parts) == 3:
@@ -113,7 +113,7 @@ def speaker_in(uris: list[str]) -> Speaker | None:
 
 
 def holder_of(certificate: bytes) -> Speaker | None:
-    """The holder of a certificate in PEM; None: it is not one of TideFS."""
+    """Return the identity in a PEM certificate, or None if it is not a TideFS certificate."""
     try:
         extensions = x509.load_pem_x509_certificate(certificate).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -123,7 +123,7 @@ def holder_of(certificate: bytes) -> Speaker | None:
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """The SHA-256 of a certificate in PEM. INVALID for anything else."""
+    """Return the SHA-256 of a certificate in PEM. Raises INVALID for any other input."""
     try:
         return x509.load_pem_x509_certificate(certificate).fingerprint(hashes.SHA256())
     except (ValueError, x509.InvalidVersion):
@@ -131,7 +131,7 @@ def fingerprint(certificate: bytes) -> bytes:
 
 
 def private_key(key: bytes) -> ec.EllipticCurvePrivateKey:
-    """Parse a key in PEM. ValueError: it is damaged."""
+    """Parse a private key in PEM. Raises ValueError if it is damaged."""
     found = serialization.load_pem_private_key(key, password=None)
     if not isinstance(found, ec.EllipticCurvePrivateKey):
         raise ValueError("not the key of an elliptic curve")

@@ -1,5 +1,7 @@
-"""The network port with TLS 1.3 on TCP. Unix sockets stay as they are: the permissions of their
-directory decide who may use them."""
+"""The network port with TLS 1.3 on TCP.
+
+Unix sockets do not use TLS: the permissions of their directory control access.
+"""
 
 from __future__ import annotations
 
@@ -27,20 +29,20 @@ log = logging.getLogger(__name__)
 
 
 class Credentials(NamedTuple):
-    """By what a process proves who it is, and checks others. ``certificate`` and ``key`` are the
-    paths of PEM files, empty for one that cannot prove anything yet. ``authority``: the certificate
-    of its cluster, in PEM; empty: anybody is believed."""
+    """The TLS credentials of a process. ``certificate`` and ``key`` are the paths of PEM files, or
+    empty before enrolment. ``authority``: the cluster's certificate in PEM; if it is empty, the
+    peer is not verified."""
 
     certificate: str
     key: str
     authority: str
 
     def context(self, *, is_server: bool) -> ssl.SSLContext:
-        """For OpenSSL. BAD_CONFIG: a file cannot be used."""
+        """Build an SSL context. Raises BAD_CONFIG if a file is unusable."""
         purpose = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
         context = ssl.SSLContext(purpose)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # the certificate says which server of the cluster it is
+        context.check_hostname = False  # the certificate identifies a server id, not a host
         context.verify_mode = ssl.CERT_OPTIONAL if is_server else ssl.CERT_REQUIRED
         try:
             if self.authority:
@@ -55,7 +57,8 @@ class Credentials(NamedTuple):
                 f"{self.certificate} and {self.key} cannot be used ({error}); {NEW_IDENTITY}",
             ) from None
         if is_server:
-            context.num_tickets = 0  # connections last long, and each proves its own identity
+            # no resumption: connections are long-lived, and each authenticates
+            context.num_tickets = 0
         return context
 
 
@@ -69,8 +72,8 @@ class TlsNetwork:
         refusal: bytes = b"",
         admits: Callable[[Presented], bool] | None = None,
     ) -> None:
-        """``refusal`` is sent to who speaks without TLS. ``admits``: a further condition for the
-        certificate of the other side, in both directions."""
+        """``refusal`` is sent to a peer that does not use TLS. ``admits`` is an additional
+        condition on the peer's certificate, for connections in both directions."""
         self._inner = inner
         self._refusal = refusal
         self._admits = admits
@@ -79,7 +82,7 @@ class TlsNetwork:
         self.use(credentials)
 
     def use(self, credentials: Credentials) -> None:
-        """Use these for new connections. BAD_CONFIG: the former ones stay in use."""
+        """Use these credentials for new connections. After BAD_CONFIG, the old ones stay in use."""
         to_servers = credentials.context(is_server=False)
         if self._to_clients is not None:
             self._to_clients = credentials.context(is_server=True)
@@ -161,15 +164,15 @@ class _TlsListener:
                 with trio.fail_after(HELLO_TIMEOUT_MS / 1000):
                     secure = await self._accept(stream)
             except trio.TooSlowError:
-                return  # it says nothing
+                return  # the handshake timed out
             except TideError as error:
                 if isinstance(error, PlainError):
-                    with suppress(TideError):  # it may have gone
+                    with suppress(TideError):  # the peer may have disconnected
                         stream.send_nowait([self._refusal])
                 host = stream.remote.rpartition(":")[0]
                 self._once.warn(host, "refused: %s", error.detail)
                 return
-            # Who has proved nothing can only ask for an identity, and need not stay for that.
+            # An anonymous peer can only request an identity, so its connection time is limited.
             is_stranger = secure.speaker is STRANGER
             with trio.move_on_after(CALL_TIMEOUT_MS / 1000 if is_stranger else math.inf):
                 await handle(secure)

@@ -1,4 +1,4 @@
-"""What a certificate says about its key and its issuer, and signatures by such keys."""
+"""Parses the key and the issuer of a certificate, and creates and verifies signatures."""
 
 import re
 from collections.abc import Sequence
@@ -54,7 +54,7 @@ def certificates_in(text: bytes) -> list[bytes]:
 
 
 def examine(certificate: bytes, authorities: Sequence[bytes]) -> Presented:
-    """Read a certificate in PEM. INVALID: it is not one of a TideFS process."""
+    """Parse a certificate in PEM. Raises INVALID unless it belongs to a TideFS process."""
     try:
         parsed = x509.load_pem_x509_certificate(certificate)
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -83,7 +83,7 @@ def _parsed(certificate: bytes) -> x509.Certificate:
 
 
 def sign(key: bytes, statement: bytes) -> bytes:
-    """The signature of a private key in PEM."""
+    """Sign a statement with a private key in PEM."""
     return private_key(key).sign(statement, ec.ECDSA(hashes.SHA256()))
 
 

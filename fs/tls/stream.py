@@ -1,5 +1,7 @@
-"""A stream under TLS, on any other stream. Nothing is encrypted here: OpenSSL does that in memory
-(``ssl.MemoryBIO``), and the bytes go through the network port."""
+"""A TLS stream on top of any other stream.
+
+OpenSSL encrypts in memory (``ssl.MemoryBIO``), and the ciphertext passes through the network port.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +21,19 @@ from .certificates import speaker_in
 ENCRYPTED_AT_ONCE_BYTES = 256 * KIB
 TAKEN_AT_ONCE_BYTES = 64 * KIB
 TAKEN_PER_CALL_MAX = 4
-"""How often one call takes what has arrived: it may be little in many small records, or nothing but
-new keys, and other connections wait for as long as that is decrypted."""
+"""The most socket reads in one receive call. The input may be many small records or only key
+updates, and other connections wait while it is decrypted."""
 ANSWERS_MAX_BYTES = 64 * KIB
-"""How much OpenSSL may have to say by itself to who does not read it."""
+"""The most unsent data that OpenSSL itself may generate for a peer that does not read."""
 
 _REMEDY = "check the address, or get a new token by `tidefs access add`"
 
 PLAIN_START = b"TIDE"
-"""How a connection without TLS begins (`fs/rpc/frames.py`)."""
+"""The first bytes of a connection without TLS (`fs/rpc/frames.py`)."""
 
 
 class PlainError(TideError):
-    """The other side speaks without TLS."""
+    """The peer does not use TLS."""
 
 
 class UntrustedError(TideError):
@@ -51,8 +53,8 @@ class TlsStream:
         self._scratch = memoryview(bytearray(TAKEN_AT_ONCE_BYTES))
         self._unsent = memoryview(b"")
         self._owed = 0
-        """Bytes that are encrypted, and not yet accepted by the network: the caller still has
-        them."""
+        """The number of bytes that are encrypted but not accepted by the network yet. The caller
+        will offer them again."""
         self._has_more = False
         self._has_begun = False
 
@@ -61,7 +63,7 @@ class TlsStream:
         return self._inner.remote
 
     async def shake_hands(self) -> None:
-        """Agree on keys, and find out who the other side is. DISCONNECTED: why that failed."""
+        """Perform the TLS handshake and identify the peer. Raises DISCONNECTED with the cause."""
         while True:
             try:
                 self._tls.do_handshake()
@@ -69,7 +71,7 @@ class TlsStream:
             except ssl.SSLWantReadError:
                 is_done = False
             except ssl.SSLError as error:
-                self._flush()  # the other side is told
+                self._flush()  # sends the TLS alert
                 raise self._failed(error) from None
             while not self._flush():
                 await self._inner.wait_writable()
@@ -83,7 +85,7 @@ class TlsStream:
         self.speaker = speaker_in(uris) or STRANGER
 
     def certificate(self) -> bytes:
-        """That of the other side in PEM, even if it was not verified; empty: it has none."""
+        """Return the peer's certificate in PEM, even if unverified, or empty if it has none."""
         found = self._tls.getpeercert(binary_form=True)
         return ssl.DER_cert_to_PEM_cert(found).encode() if found else b""
 
@@ -109,7 +111,7 @@ class TlsStream:
         return 0 if has_ended and not count else count or None
 
     async def wait_readable(self, read: Callable[[], bool] | None = None) -> None:
-        if self._has_more:  # in memory, or the end; nothing more may arrive
+        if self._has_more:  # buffered data or EOF is pending, and the socket may stay idle
             await trio.lowlevel.checkpoint()
         elif read is None:
             await self._inner.wait_readable()
@@ -123,7 +125,7 @@ class TlsStream:
         for piece in _pieces(buffers, accepted):
             try:
                 self._tls.write(piece)
-            except ssl.SSLError as error:  # it has heard that the other side has ended
+            except ssl.SSLError as error:  # OpenSSL has seen the peer's shutdown
                 raise self._failed(error) from None
             if not self._flush():
                 self._owed = len(piece)
@@ -137,10 +139,10 @@ class TlsStream:
     def close(self) -> None:
         self._inner.close()
 
-    # --- what OpenSSL reads and writes
+    # --- the memory buffers of OpenSSL
 
     def _take(self) -> bool:
-        """Give it what has arrived, or the end; False: nothing has."""
+        """Pass received data, or EOF, to OpenSSL. Return False if nothing has arrived."""
         count = self._inner.receive_nowait(self._scratch)
         if count is None:
             return False
@@ -155,10 +157,10 @@ class TlsStream:
 
     def _check_start(self, start: bytes) -> None:
         if start.startswith(PLAIN_START):
-            raise PlainError(Code.DISCONNECTED, f"{self.remote} speaks without TLS")
+            raise PlainError(Code.DISCONNECTED, f"{self.remote} does not use TLS")
 
     def _flush(self) -> bool:
-        """Send what it has written; whether the network has taken all of it."""
+        """Send the output of OpenSSL. Return whether the network accepted all of it."""
         while self._unsent or self._leaving.pending:
             if not self._unsent:
                 self._unsent = memoryview(self._leaving.read())
@@ -169,9 +171,9 @@ class TlsStream:
         return True
 
     def _answer(self) -> None:
-        """Send what OpenSSL has to say by itself: who changes his keys may ask for new ones."""
+        """Send the records that OpenSSL generates itself, such as replies to key updates."""
         if self._leaving.pending:
-            with suppress(TideError):  # what was sent before the connection broke is still read
+            with suppress(TideError):  # data received before the connection broke is still read
                 self._flush()
             if self._leaving.pending > ANSWERS_MAX_BYTES:
                 raise TideError(Code.DISCONNECTED, f"{self.remote} changes keys and does not read")
@@ -181,16 +183,16 @@ class TlsStream:
         if isinstance(error, ssl.SSLEOFError):
             reason = "the other side has closed the connection"
         elif isinstance(error, ssl.SSLCertVerificationError):
-            reason = f"it is not of this cluster ({error.verify_message}); {_REMEDY}"
+            reason = f"it does not belong to this cluster ({error.verify_message}); {_REMEDY}"
             return UntrustedError(Code.DISCONNECTED, f"no TLS with {self.remote}: {reason}")
         elif "unknown ca" in reason:
-            reason = f"the identity of this machine is not of that cluster; {_REMEDY}"
+            reason = f"the identity of this machine does not belong to that cluster; {_REMEDY}"
         return TideError(Code.DISCONNECTED, f"no TLS with {self.remote}: {reason}")
 
 
 def _pieces(buffers: Sequence[Buffer], start: int) -> Iterator[Buffer]:
-    """The bytes from ``start`` on, as many at a time as are encrypted at once. All others are left
-    alone: they may be many, and wait for a slow reader."""
+    """Yield the data from ``start`` on, in pieces that are encrypted in one call. Later data is not
+    touched, because much of it may be waiting for a slow reader."""
     piece: list[Buffer] = []
     space = ENCRYPTED_AT_ONCE_BYTES
     for buffer in buffers:

@@ -147,7 +147,7 @@ def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
         await trio.sleep(SESSION_LEASE_MS / 1000 - 1)
         handle(incoming)
         await trio.sleep(2)
-        with pytest.raises(TideError, match="has not heard from the leader"):
+        with pytest.raises(TideError, match="has lost contact with the leader"):
             handle(incoming)
         check.still_valid()
         handle(incoming)
@@ -162,10 +162,10 @@ async def test_nobody_gets_in_before_the_leader_was_heard():
     check = CapabilityCheck()
     served = []
     handle = check.handling(served.append)
-    with pytest.raises(TideError, match="has not heard from the leader"):
+    with pytest.raises(TideError, match="has lost contact with the leader"):
         handle(incoming)
     assert check.access(LAPTOP) is not None
     check.told(None)
-    with pytest.raises(TideError, match="no keys"):
+    with pytest.raises(TideError, match="has not received the leader.s keys"):
         handle(incoming)
     assert served == []

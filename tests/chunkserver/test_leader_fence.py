@@ -129,4 +129,4 @@ async def test_a_full_disk_keeps_nobody_from_registering(open_house, monkeypatch
         (server,) = house.servers
         leader = house.metaserver.peers[server.server]
         assert await leader.call(DeleteChunks([(CHUNK, 1)])) == Done()
-        assert "until the next start only" in caplog.text
+        assert "a restart will forget it" in caplog.text

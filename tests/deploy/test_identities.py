@@ -73,8 +73,12 @@ def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
         ("certificate.pem", lambda file: file.write_text("torn"), "new identity"),
         ("authority.pem", lambda file: file.write_bytes(b"\xff"), "new identity"),
         ("authority.pem", lambda file: file.write_text(""), "new identity"),
-        ("authority.pem", lambda file: file.write_bytes(foreign), "not of this cluster"),
-        ("addresses", forget_addresses, "name the server as it did"),
+        (
+            "authority.pem",
+            lambda file: file.write_bytes(foreign),
+            "does not belong to this cluster",
+        ),
+        ("addresses", forget_addresses, "must use the same server address"),
     ]:
         good = (own / name).read_bytes()
         spoil(own / name)

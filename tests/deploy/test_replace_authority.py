@@ -181,7 +181,7 @@ def test_everything_is_renewed_while_files_are_written(embedded):
         own = identity_of(laptop)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(listener.accept_forever, hold)
-            with pytest.raises(TideError, match="not of this cluster"):
+            with pytest.raises(TideError, match="does not belong to this cluster"):
                 await TlsNetwork(RealNetwork(), own.credentials(own.read())).connect(
                     listener.address
                 )

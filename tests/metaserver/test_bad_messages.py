@@ -199,7 +199,7 @@ async def test_a_stream_that_is_cut_off_or_flipped(member, caplog):
         peer._stream.close()
         await until(lambda: len(warnings(caplog, "closing the connection")) == 1)
         text = said_once(caplog, "closing the connection")
-        assert ("in the middle of a frame" if cut else "was damaged on its way") in text
+        assert ("in the middle of a frame" if cut else "was damaged in transit") in text
         caplog.clear()
 
 

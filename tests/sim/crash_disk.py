@@ -278,7 +278,7 @@ class CrashDisk:
         for name in _plain(path).split("/"):
             directory = f"{directory}/{name}" if directory else name
             if directory in self._files:
-                raise TideError(Code.NOT_A_DIRECTORY, f"making the folder {directory}")
+                raise TideError(Code.NOT_A_DIRECTORY, f"creating the directory {directory}")
             if directory and directory not in self._directories:
                 self._directories.add(directory)
                 self._changes.append(Change(None, directory, None))
@@ -327,7 +327,7 @@ class CrashDisk:
     async def sync_directory(self, path: str) -> None:
         directory = _plain(path)
         if directory not in self._directories:
-            raise TideError(Code.NO_ENTRY, f"syncing the folder {path}")
+            raise TideError(Code.NO_ENTRY, f"syncing the directory {path}")
         mine = [change for change in self._changes if _touches(change, directory)]
         await self.wait_for_device()
         self.check_alive()

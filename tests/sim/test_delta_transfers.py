@@ -163,7 +163,7 @@ def test_a_basis_outlives_the_news_of_its_removal(traffic: Counter[str]) -> None
         await by_rename(writer, INSERTED)
         await writer.sync_directory(())
         await trio.sleep(60)
-        with pytest.raises(TideError, match="is gone"):
+        with pytest.raises(TideError, match="no longer exists"):
             await settled(reader.vfs.getattr(old, None))
         traffic.clear()
         assert same(await read(reader), INSERTED)

@@ -209,7 +209,7 @@ def test_a_chunk_that_needs_space_moves_to_a_disk_with_little_space(is_replaced)
             await trio.sleep(1)  # a store caches its free space
             with pytest.raises(TideError, match="no space"):
                 stores.check_space(1, 40 * MIB)
-            with pytest.raises(TideError, match="leaving a full disk"):
+            with pytest.raises(TideError, match="moving off a full disk"):
                 stores.stage(1, 2) if is_replaced else stores.check_space(1, MIB)
             await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
             await machine.put(1, b"y" * MIB, 256 * KIB)

@@ -110,7 +110,7 @@ async def test_what_cannot_be_listened_on(tmp_path):
     listener.close()
     await refused_listening(f"tcp:{ELSEWHERE[1]}:5000", "no network interface of this machine has")
     await refused_listening("tcp:no.such.host.invalid:5000", "cannot find host")
-    await refused_listening(f"unix:{tmp_path}/none/x", "the folder of the socket does not exist")
+    await refused_listening(f"unix:{tmp_path}/none/x", "the directory of the socket does not exist")
     (tmp_path / "file").touch()
     await refused_listening(f"unix:{tmp_path}/file", "a file that is not a socket")
 

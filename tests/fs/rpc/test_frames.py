@@ -106,7 +106,7 @@ def test_lengths_that_trade_a_byte_are_noticed():
     stream = b"".join(encode([1, 2], [b"\x03abc"]))
     magic, header_bytes, payload_bytes, digest = PREFIX.unpack_from(stream)
     moved = PREFIX.pack(magic, header_bytes + 1, payload_bytes - 1, digest) + stream[PREFIX.size :]
-    with pytest.raises(TideError, match="damaged on its way"):
+    with pytest.raises(TideError, match="damaged in transit"):
         feed(FrameReader(), moved)
 
 

@@ -454,7 +454,7 @@ async def last_words(stream):
 GOOD = b"".join(encode((REQUEST, 1, BEAT.METHOD, 1000, BEAT)))
 BAD = {
     "foreign": (b"GET / HTTP/1.1\r\n\r\n", "does not speak the TideFS protocol"),
-    "checksum": (GOOD[:-1] + b"!", "damaged on its way"),
+    "checksum": (GOOD[:-1] + b"!", "damaged in transit"),
     "oversized": (PREFIX.pack(b"TIDE", 1, 1 << 30, 0), "the limit is"),
     "not msgpack": (PREFIX.pack(b"TIDE", 0, 0, 0x2D06800538D394C2), "not msgpack"),
     "no sense": (b"".join(encode([99, "x"])), "is invalid"),

@@ -172,9 +172,9 @@ async def test_others_are_told_in_words(tmp_path, authority):
     mixed = credentials(directory, other, LAPTOP)._replace(authority=authority.certificate.decode())
     async with trio.open_nursery() as nursery:
         address = await nursery.start(serve, server, never)
-        assert "it is not of this cluster" in await refused(stranger, address)
+        assert "it does not belong to this cluster" in await refused(stranger, address)
         said = await refused(TlsNetwork(RealNetwork(), mixed), address)
-        assert "the identity of this machine is not of that cluster" in said
+        assert "the identity of this machine does not belong to that cluster" in said
 
         plain = await RealNetwork().connect(address)
         plain.send_nowait([b"TIDE and so on"])
@@ -188,7 +188,7 @@ async def test_others_are_told_in_words(tmp_path, authority):
 
     async with trio.open_nursery() as nursery:
         address = await nursery.start(serve, RealNetwork(), greet)
-        assert "speaks without TLS" in await refused(laptop, address)
+        assert "does not use TLS" in await refused(laptop, address)
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
