@@ -166,6 +166,6 @@ async def test_nobody_gets_in_before_the_leader_was_heard():
         handle(incoming)
     assert check.access(LAPTOP) is not None
     check.told(None)
-    with pytest.raises(TideError, match="has not received the leader.s keys"):
+    with pytest.raises(TideError, match="has not received the leader's keys"):
         handle(incoming)
     assert served == []
