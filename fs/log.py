@@ -53,7 +53,7 @@ class Once:
         self._said: dict[str, None] = {}
 
     def warn(self, thing: str, message: str, *arguments: object) -> None:
-        """Log a warning for the key ``thing``, unless one was logged since its last recovery."""
+        """Log a warning for ``thing``, unless one was logged since its last recovery."""
         if thing not in self._said:
             if len(self._said) >= THINGS_MAX:
                 del self._said[next(iter(self._said))]
@@ -61,7 +61,7 @@ class Once:
             self._logger.warning(message, *arguments)
 
     def well(self, thing: str, message: str, *arguments: object) -> None:
-        """Log the recovery of the key ``thing``, if a warning was logged for it."""
+        """Log the recovery of ``thing``, if a warning was logged for it."""
         if thing in self._said:
             del self._said[thing]
             self._logger.info(message, *arguments)
