@@ -1,1 +1,1 @@
-"""Consensus, sans-IO: tick, step and propose in; Ready out (persist, then send, then apply)."""
+"""Raft consensus, sans-IO. Inputs: tick, step, propose. Output: Ready (persist, send, apply)."""

@@ -1,4 +1,4 @@
-"""What a follower does with an Append: the receiver of AppendEntries in Raft figure 2. Pure."""
+"""A follower's handling of an Append: the receiver of AppendEntries in Raft figure 2. Pure."""
 
 from collections.abc import Sequence
 
@@ -15,13 +15,13 @@ def append_entries(
     records: Sequence[Record],
     configurations: Sequence[tuple[int, Configuration]],
 ) -> AppendReply:
-    """Put the missing records into the log, and learn what is committed.
+    """Append the missing records to the log, and advance the commit index.
 
-    ``configurations`` are those among ``records``.
+    ``configurations`` are the configurations among ``records``.
     """
     previous = message.previous_index
     if previous > log.commit_index and log.terms.at(previous) != message.previous_term:
-        # Never before what is committed: up to there the logs agree (Leader Completeness).
+        # The hint is never below the commit index: the logs match up to it (Leader Completeness).
         hint = max(log.commit_index, log.agreement(previous - 1, message.previous_term))
         hint_term = log.terms.at(hint)
         assert hint_term is not None, hint
@@ -30,7 +30,7 @@ def append_entries(
     if missing:
         first_index = missing[0].index
         if first_index <= log.last_index:
-            # Only at a real conflict: a late Append must not remove what a later one brought.
+            # Truncate only on a conflict: a delayed Append must not remove a later one's records.
             assert first_index > log.commit_index, (first_index, log.commit_index)
             log.truncate_from(first_index)
             membership.truncated_from(first_index)
@@ -40,13 +40,13 @@ def append_entries(
                 membership.appended(index, configuration)
     last_new = previous + len(records)
     reply = AppendReply(message.term, True, max(last_new, log.commit_index), 0, 0)
-    # The records behind the last new one may not be the leader's.
+    # The records after the last new record may differ from the leader's.
     log.commit(min(message.commit_index, last_new))
     return reply
 
 
 def _missing(log: RaftLog, records: Sequence[Record]) -> Sequence[Record]:
-    """The records from the first one that conflicts with the log, or is behind its end."""
+    """Return the records from the first one that conflicts with the log or is past its end."""
     if not records:
         return ()
     if records[0].index == log.last_index + 1:

@@ -1,18 +1,18 @@
-"""What consensus and its surroundings ask of each other: sans-IO, in the manner of etcd's library.
+"""The interface between the Raft core and its driver: sans-IO, modelled on etcd's library.
 
-The driver feeds the core (``tick``, ``propose``, ``step``, ...), each time with the time it is, and
-asks for a ``Ready``. It then has five duties, in this order (Raft, extended version, figure 2;
-Ongaro's thesis, section 10.2.1, for the first):
+The driver passes inputs to the core (``tick``, ``propose``, ``step``, ...), each with the current
+time, and fetches a ``Ready``. It then performs five steps in this order (Raft, extended version,
+figure 2; for the first step, Ongaro's thesis, section 10.2.1):
 
-1. send ``early``: what promises nothing about this disk (a leader's entries may reach the
-   followers' disks before its own);
-2. put ``hard_state`` and ``records`` on stable storage;
-3. only then send ``messages``: each of them may be a promise about what is on this disk;
-4. apply the log up to ``committed_index``, then answer ``reads`` whose index is applied;
+1. send ``early``, the messages that assert nothing about the local disk (a leader's entries may
+   reach the followers' disks before its own);
+2. write ``hard_state`` and ``records`` to stable storage;
+3. only then send ``messages``, each of which may assert that something is durable;
+4. apply the log up to ``committed_index``, then answer the ``reads`` whose index is applied;
 5. call ``advance``.
 
-Bodies stay in the log: the core decides about indexes and terms, and reads nothing back. An
-``Append`` that it emits says which records are meant; the driver fills them in.
+Record bodies stay in the log: the core works with indexes and terms, and never reads the log. An
+``Append`` that it emits identifies a range of records, which the driver attaches.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,19 +26,19 @@ from ...fs.messages.raft import Configuration, RaftMessage
 from .terms import Terms
 
 TERM_MAX = (1 << 31) - 1
-"""Chunk versions have a term in their upper half and fit 63 bits. A higher one is refused."""
+"""The highest accepted term. A chunk version has a term in its upper half and must fit 63 bits."""
 
 
 class Kind(IntEnum):
-    """What a record's body is. Stored in the log and sent over the wire."""
+    """The type of a record's body. It is stored in the log and sent over the wire."""
 
     ENTRY = 0  # a packed entries.Entry
-    NOOP = 1  # nothing: a new leader's first record (thesis section 3.6.2)
+    NOOP = 1  # empty: a new leader's first record (thesis section 3.6.2)
     MEMBERS = 2  # a packed Configuration, in force as soon as it is in the log (Raft section 6)
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One entry of the log as consensus knows it: where it stands, and bytes."""
+    """One log entry as Raft sees it: a position and an opaque body."""
 
     term: int
     index: int
@@ -47,7 +47,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class HardState(NamedTuple):
-    """What a server may never forget: its term, and whom it gave its vote in it (0: nobody)."""
+    """Raft's persistent state: the current term, and the vote cast in that term (0: none)."""
 
     term: int
     vote: int
@@ -56,8 +56,8 @@ class HardState(NamedTuple):
 class Envelope(NamedTuple):
     """A message from one member to another.
 
-    ``records`` belong to an Append: empty when the core emits it (``count`` says how many are
-    meant, behind ``previous_index``), filled in by who sends it and when it arrives.
+    Only an Append has ``records``. The core emits it without them (``count`` gives the number of
+    records after ``previous_index``); the sender attaches them, so they are present on arrival.
     """
 
     sender: int
@@ -67,9 +67,9 @@ class Envelope(NamedTuple):
 
 
 class ReadReady(NamedTuple):
-    """The answer to ``read``: when ``read_index`` is applied the state is fresh enough.
+    """The result of ``read``: the read may be served once ``read_index`` is applied.
 
-    None: it is not known who leads; ask again later, or somebody else.
+    None: the leader is unknown; retry later or on another member.
     """
 
     token: int
@@ -77,11 +77,11 @@ class ReadReady(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """What is to be done now."""
+    """One batch of work for the driver."""
 
     early: Sequence[Envelope]
-    hard_state: HardState | None  # None: as it was
-    records: Sequence[Record]  # follow one another; an overlap replaces what the log has
+    hard_state: HardState | None  # None: unchanged
+    records: Sequence[Record]  # consecutive; they replace any records at the same indexes
     messages: Sequence[Envelope]
     committed_index: int
     reads: Sequence[ReadReady]
@@ -91,7 +91,7 @@ NS_PER_MS = 10**6
 
 
 class Role(Enum):
-    """What a member is at the moment (Raft, figure 4; pre-candidate: thesis section 9.6)."""
+    """The current role of a member (Raft, figure 4; pre-candidate: thesis section 9.6)."""
 
     LEARNER = "learner"
     FOLLOWER = "follower"
@@ -101,60 +101,61 @@ class Role(Enum):
 
 
 class Timing(NamedTuple):
-    """How patient a member is; all in nanoseconds of its own clock."""
+    """The intervals and timeouts of a member, in nanoseconds of its own clock."""
 
     heartbeat_ns: int
     election_min_ns: int
-    """A follower waits this long, and up to twice as long, before it stands for election. Nobody
-    who has heard from a leader within this time gives a vote (thesis section 4.2.3), so a leader
-    that was heard by a majority leads for so long: its lease (section 6.4.1)."""
+    """A follower waits between one and two times this long before it starts an election. A member
+    that has received a leader's message within this time grants no vote (thesis section 4.2.3), so
+    a leader that has reached a majority stays leader for this long: the leader lease (section
+    6.4.1)."""
     drift_parts: int
-    """Clocks of two members differ by at most one part in so many."""
+    """The clock rates of two members differ by at most one part in this number."""
     drift_ns: int
-    """And so much more is taken off the lease."""
+    """A fixed margin that is also subtracted from the leader lease."""
 
 
 class Progress(NamedTuple):
-    """What a leader knows of another member."""
+    """The leader's view of the replication to another member."""
 
-    match_index: int  # its log is the leader's up to here
+    match_index: int  # its log matches the leader's up to this index
     next_index: int
-    needs_snapshot: bool  # it needs records that the leader's log does not have any more
-    heard_ns: int  # when it answered last, 0: never
+    needs_snapshot: bool  # it needs records that were truncated from the leader's log
+    heard_ns: int  # the time of its last reply; 0: none
 
 
 class Begin(NamedTuple):
-    """What a member knows when it starts."""
+    """The initial state of a member."""
 
     server: int
     hard_state: HardState
     terms: Terms
-    """Of the records in the log; the core goes on with its own copy."""
+    """The terms of the records in the log. The core works on its own copy."""
     applied_index: int
     configuration: Configuration
-    """The one in force at ``applied_index``: from the state, or the founding one."""
+    """The configuration in force at ``applied_index``: from the state, or the founding one."""
     later: Sequence[tuple[int, Configuration]]
-    """Those in the log behind it, with their indexes."""
+    """The configurations in the log after ``applied_index``, with their indexes."""
     timing: Timing
     now_ns: int
     below: Callable[[int], int]
-    """A random number from 0 to one less than the argument: where time-outs are drawn from."""
+    """Returns a random number from 0 to its argument minus 1, for election timeouts."""
     logged: bool = True
-    """False: ``configuration`` is the founding one and never was in the log, although something
-    else may have been. The first leader puts it there. (With nothing applied it never was.)"""
+    """False: ``configuration`` is the founding one and was never logged, although other records may
+    have been. The first leader logs it. (If nothing is applied, it was never logged.)"""
 
 
 class Core(Protocol):
-    """One member's part in consensus. ``now_ns`` never goes back from one call to the next.
+    """The Raft protocol of one member. ``now_ns`` never decreases from one call to the next.
 
-    ``raft/core.py`` has the one implementation; this is what the driver may rely on.
+    ``raft/core.py`` has the only implementation. The driver may rely only on this interface.
     """
 
     reports_vote_timeout: bool
-    """Whether the other members understand ``HeartbeatReply.vote_timeout_ms``. The driver says
-    so."""
+    """Whether the other members understand ``HeartbeatReply.vote_timeout_ms``. Set by the
+    driver."""
 
-    # --- what is known ---
+    # --- state ---
 
     @property
     def role(self) -> Role: ...
@@ -164,12 +165,12 @@ class Core(Protocol):
 
     @property
     def leader(self) -> int:
-        """The server id of the leader, 0 when there is none known."""
+        """The server id of the leader; 0: unknown."""
         ...
 
     @property
     def configuration(self) -> Configuration:
-        """The latest one in the log, committed or not."""
+        """The latest configuration in the log, committed or not."""
         ...
 
     @property
@@ -182,40 +183,42 @@ class Core(Protocol):
 
     @property
     def lease_until_ns(self) -> int:
-        """Until then nobody else can lead: reads of the applied state are strong (thesis section
-        6.4.1). 0 when this member does not lead, has committed nothing in its term yet (section
-        6.4, step 1), or is handing over."""
+        """The end of the leader lease. Until then no other member can lead, so reads of the applied
+        state are linearisable (thesis section 6.4.1). 0 if this member is not the leader, has
+        committed nothing in its term yet (section 6.4, step 1), or is transferring leadership."""
         ...
 
     @property
     def deadline_ns(self) -> int | None:
-        """When ``tick`` has something to do; None: never."""
+        """When ``tick`` must be called next; None: never."""
         ...
 
     @property
     def elections(self) -> int:
-        """How often this member stood for election since it started."""
+        """The number of elections that this member has started since its own start."""
         ...
 
     def progress(self) -> dict[int, Progress]:
-        """Of all other members; empty when this one does not lead."""
+        """Return the progress of all other members; empty unless this member is the leader."""
         ...
 
-    # --- what happens ---
+    # --- inputs ---
 
     def tick(self, now_ns: int) -> None:
-        """It is that late."""
+        """Advance the time, and handle expired timers."""
         ...
 
     def step(self, envelope: Envelope, now_ns: int) -> None:
-        """A message came in. TideError, in words, when it is refused: it is not for this member,
-        its sender was removed, it has holes, its term is out of range. Nothing has changed then.
+        """Process a received message.
+
+        TideError if it is refused: it is addressed to another member, its sender was removed, its
+        records have gaps, or its term is out of range. A refused message changes nothing.
         """
         ...
 
     def propose(self, bodies: Sequence[bytes], now_ns: int) -> Sequence[Record]:
-        """Begin to replicate these entries. NOT_LEADER names the leader if another one is;
-        UNAVAILABLE while leadership is handed over."""
+        """Start replicating these entries. NOT_LEADER names the leader if it is another member;
+        UNAVAILABLE during a leadership transfer."""
         ...
 
     def change_members(
@@ -225,52 +228,52 @@ class Core(Protocol):
         places: Sequence[ServerPlace],
         now_ns: int,
     ) -> None:
-        """Begin to go over to these members, by joint consensus when the voters change (Raft
-        section 6). ``places`` has one for each of them. Done when ``configuration`` is not joint
-        any more and committed.
+        """Start a change to these members, by joint consensus if the voters change (Raft section
+        6). ``places`` has one address for each member. The change is complete when
+        ``configuration`` is committed and not joint.
 
-        NOT_LEADER; BUSY while another change is under way or nothing of this term is committed;
-        INVALID, in words: none at all, duplicates, an even number of voters, one that was removed.
+        NOT_LEADER. BUSY while another change is in progress or nothing of this term is committed.
+        INVALID: no voters, duplicates, an even number of voters, or a removed member.
         """
         ...
 
     def transfer(self, server: int, now_ns: int) -> None:
-        """Hand the leadership to a voter (thesis section 3.10); it is given up after one election
-        time-out. NOT_LEADER, INVALID."""
+        """Transfer leadership to a voter (thesis section 3.10). The transfer is abandoned after one
+        election timeout. NOT_LEADER, INVALID."""
         ...
 
     def read(self, token: int, now_ns: int) -> None:
-        """Find out what must be applied before a strong read (ReadIndex, thesis section 6.4);
-        ``Ready.reads`` has the answer. Followers ask the leader."""
+        """Request the index that must be applied before a linearisable read (ReadIndex, thesis
+        section 6.4). The result arrives in ``Ready.reads``. Followers query the leader."""
         ...
 
     def wants_snapshot(self, index: int, term: int) -> bool:
-        """Whether a snapshot that ends with this record has what this member lacks. If its log has
-        that very record it must not be replaced: what is behind it may have been promised (Raft
-        section 7)."""
+        """Whether this member needs a snapshot that ends with this record. A log that contains the
+        record must not be replaced: later records may have been acknowledged (Raft section 7)."""
         ...
 
     def restored(self, index: int, term: int, configuration: Configuration, now_ns: int) -> None:
-        """A snapshot, which was wanted, took the place of state and log; it ends with the record of
-        that index and term. Only while no Ready is out."""
+        """Report that a wanted snapshot, which ends with the record of this index and term, has
+        replaced the state and the log. No Ready may be outstanding."""
         ...
 
     def dropped_prefix(self, first_index: int) -> None:
-        """The log begins there from now on."""
+        """Report that the log was truncated to begin at ``first_index``."""
         ...
 
-    # --- what is to be done ---
+    # --- outputs ---
 
     def ready(self) -> Ready | None:
-        """What is to be done; None when nothing is. One at a time: ``advance`` or ``abandon``."""
+        """Return the next batch of work, or None. Call ``advance`` or ``abandon`` before the next
+        call."""
         ...
 
     def advance(self, ready: Ready, now_ns: int) -> None:
-        """All of ``ready`` was done."""
+        """Report that all the work in ``ready`` is done."""
         ...
 
     def abandon(self, ready: Ready, now_ns: int) -> None:
-        """There was no room on the disk: hard state and records of ``ready`` are not there, its
-        messages were not sent, nothing of it was applied. A leader of others steps down and lets
-        them lead (its entries may be on their disks); a group of one forgets the records."""
+        """Report a full disk: the hard state and records of ``ready`` were not stored, its messages
+        were not sent, and nothing was applied. The leader of a larger group steps down in favour of
+        the others (its entries may be on their disks); a group of one discards the records."""
         ...

@@ -1,9 +1,9 @@
-"""One member's part in consensus: what comes in, and what is to be done. Raft, sans-IO. Pure.
+"""The Raft protocol of one member: dispatches its inputs and collects its outputs. Sans-IO. Pure.
 
-``Member`` composes the parts: ``MemberState`` (term, vote, log, role), which all others share,
-``Election``, and as long as it leads a ``Leadership``.
+``Member`` composes the parts: ``MemberState`` (term, vote, log, role), which the other parts share,
+``Election`` and, on the leader, a ``Leadership``.
 
-Sections without a name are those of Ongaro and Ousterhout, "In Search of an Understandable
+Unqualified section numbers refer to Ongaro and Ousterhout, "In Search of an Understandable
 Consensus Algorithm (Extended Version)"; the thesis is Ongaro's "Consensus: Bridging Theory and
 Practice".
 """
@@ -35,18 +35,18 @@ from .validation import check_envelope, check_follows, check_reply, configuratio
 
 
 class Member(Core):
-    """See the contract."""
+    """The implementation of ``Core``, which documents the methods."""
 
     def __init__(self, begin: Begin) -> None:
         self.reports_vote_timeout = False
         self._state = MemberState(begin)
         self._election = Election(self._state)
         self._ready: Ready | None = None
-        """The one that is out."""
+        """The outstanding Ready."""
         if self._state.membership.always_sole:
-            self._election.start(transfer=False)  # no other member can lead, or hold a lease
+            self._election.start(transfer=False)  # no other member can lead or hold a leader lease
 
-    # --- what is known ---------------------------------------------------------------------------
+    # --- state -----------------------------------------------------------------------------------
 
     @property
     def role(self) -> Role:
@@ -117,7 +117,7 @@ class Member(Core):
         sender, _, message, records = envelope
         if state.membership.is_removed(sender) and not self._hears_removed(sender):
             raise TideError(
-                Code.INVALID, f"{sender:016x} was removed from the group; format it anew to join"
+                Code.INVALID, f"{sender:016x} was removed from the group; reformat it to join"
             )
         configurations = configurations_in(sender, records)
         self._check_contradictions(envelope)
@@ -140,7 +140,8 @@ class Member(Core):
             self._take(sender, message)
 
     def _hears_removed(self, sender: int) -> bool:
-        """It may lead until its removal is committed, or be just learning of it."""
+        """Whether to accept messages from a removed member. It may be the leader until its removal
+        is committed, or may still be receiving the record of its removal."""
         state = self._state
         if state.leadership is not None:
             return state.leadership.is_leaving(sender)
@@ -156,7 +157,7 @@ class Member(Core):
             check_reply(envelope, state.log.last_index, state.leadership.last_round)
 
     def _take(self, sender: int, message: RaftMessage) -> None:
-        """One of this term."""
+        """Handle a message of the current term."""
         state = self._state
         match message:
             case Heartbeat():
@@ -193,7 +194,8 @@ class Member(Core):
         state.outbox.send(sender, reply)
 
     def _answer_stale(self, sender: int, message: RaftMessage) -> None:
-        """Tell a sender that is behind the term, and that it does not lead (section 5.1)."""
+        """Reply with the current term to a sender in an older one, which then steps down (section
+        5.1)."""
         term, send = self._state.term, self._state.outbox.send
         match message:
             case RequestVote():
@@ -205,7 +207,7 @@ class Member(Core):
             case AskReadIndex():
                 send(sender, ReadIndex(term, message.token, -1))
 
-    # --- what the driver asks for ----------------------------------------------------------------
+    # --- requests of the driver ------------------------------------------------------------------
 
     def propose(self, bodies: Sequence[bytes], now_ns: int) -> Sequence[Record]:
         self._state.now_ns = now_ns
@@ -228,7 +230,7 @@ class Member(Core):
     def _own_leadership(self) -> Leadership:
         leadership, leader_id = self._state.leadership, self._state.leader_id
         if leadership is None:
-            who = f"{leader_id:016x} leads" if leader_id else "it is not known who leads"
+            who = f"{leader_id:016x} leads" if leader_id else "the leader is unknown"
             raise TideError(Code.NOT_LEADER, who)
         return leadership
 
@@ -250,8 +252,8 @@ class Member(Core):
 
     def restored(self, index: int, term: int, configuration: Configuration, now_ns: int) -> None:
         state = self._state
-        assert self._ready is None, "only while no Ready is out"
-        assert state.leadership is None, "a leader has all that is committed"
+        assert self._ready is None, "a Ready is outstanding"
+        assert state.leadership is None, "a leader has all committed records"
         assert self.wants_snapshot(index, term), (index, term, state.log.commit_index)
         state.now_ns = now_ns
         if term > state.term:
@@ -268,10 +270,10 @@ class Member(Core):
         assert first_index <= log.applied_index + 1, (first_index, log.applied_index)
         log.terms.drop_before(first_index)
 
-    # --- what is to be done ----------------------------------------------------------------------
+    # --- outputs ---------------------------------------------------------------------------------
 
     def ready(self) -> Ready | None:
-        assert self._ready is None, "advance or abandon the last one first"
+        assert self._ready is None, "advance or abandon the previous Ready first"
         state, log, outbox = self._state, self._state.log, self._state.outbox
         if state.leadership is not None:
             state.leadership.prepare(state.now_ns)
@@ -291,14 +293,15 @@ class Member(Core):
 
     @property
     def _committable_index(self) -> int:
-        """What may be applied once this Ready is on the disk: for a majority of one, all of it."""
+        """The index that may be applied once this Ready is durable: for a sole voter, the last
+        one."""
         state = self._state
         if state.leadership is not None and state.membership.is_sole:
             return state.log.last_index
         return state.log.commit_index
 
     def advance(self, ready: Ready, now_ns: int) -> None:
-        assert ready is self._ready, "not the Ready that is out"
+        assert ready is self._ready, "not the outstanding Ready"
         self._ready = None
         state, log = self._state, self._state.log
         state.now_ns = now_ns
@@ -317,12 +320,12 @@ class Member(Core):
             self._election.own_vote_stored()
 
     def abandon(self, ready: Ready, now_ns: int) -> None:
-        assert ready is self._ready, "not the Ready that is out"
+        assert ready is self._ready, "not the outstanding Ready"
         self._ready = None
         state, membership = self._state, self._state.membership
         state.now_ns = now_ns
         state.outbox.reads = [*ready.reads, *state.outbox.reads]
-        state.outbox.messages = []  # those that came meanwhile may speak of what is forgotten now
+        state.outbox.messages = []  # messages queued meanwhile may refer to discarded records
         was_sole = membership.is_sole
         state.log.forget_unstable()
         membership.truncated_from(state.log.last_index + 1)

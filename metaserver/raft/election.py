@@ -1,7 +1,7 @@
 """Leader election: pre-vote, candidacy, and voting (section 5.2). Pure.
 
-Sections without a name are those of the paper, as in ``core.py``. Pre-vote: thesis section 9.6;
-a member that heard from a leader gives no vote: 4.2.3; leadership transfer: 3.10.
+Unqualified section numbers refer to the paper cited in ``core.py``. In the thesis: pre-vote,
+section 9.6; withholding votes while a leader is active, 4.2.3; leadership transfer, 3.10.
 """
 
 from ...fs.messages.raft import RequestVote, VoteReply
@@ -19,7 +19,7 @@ class Votes:
         self._refused: set[int] = set()
 
     def count(self, voter: int, granted: bool) -> None:
-        """Count each voter's first answer. A member without a vote is ignored."""
+        """Count the first reply of each voter. Replies of non-voters are ignored."""
         if voter in self._membership.voters and voter not in self._granted | self._refused:
             (self._granted if granted else self._refused).add(voter)
 
@@ -34,19 +34,19 @@ class Votes:
 
 
 class Election:
-    """One member's elections: those that it stands in, and its votes in those of others."""
+    """Runs a member's own candidacies, and casts its votes in the elections of others."""
 
     def __init__(self, state: MemberState) -> None:
         self._state = state
         self._votes = Votes(state.membership)
-        """Means something while this member is a pre-candidate or a candidate."""
+        """Valid only while this member is a pre-candidate or a candidate."""
         self.started = 0
-        """How often this member stood for election."""
+        """The number of elections that this member has started."""
 
     # --- standing for election -------------------------------------------------------------------
 
     def time_out(self) -> None:
-        """No leader was heard for an election time-out."""
+        """Handle an election timeout: no message of a leader has arrived."""
         state = self._state
         state.become_follower(0)
         if state.membership.may_lead:
@@ -55,7 +55,7 @@ class Election:
             state.timer.stop()
 
     def _start_pre_vote(self) -> None:
-        """Ask first whether an election can be won, and leave the term alone until then."""
+        """Check whether an election can be won, without incrementing the term."""
         state = self._state
         state.role = Role.PRE_CANDIDATE
         state.timer.reset(state.now_ns)
@@ -67,7 +67,7 @@ class Election:
             self._request_votes(state.term + 1, pre=True, transfer=False)
 
     def start(self, *, transfer: bool) -> None:
-        """Stand for election in a new term. ``transfer``: the leader asked for it."""
+        """Start an election in a new term. ``transfer``: the leader has requested it."""
         state = self._state
         if state.term >= TERM_MAX:
             state.become_follower(0)
@@ -78,7 +78,7 @@ class Election:
         state.role = Role.CANDIDATE
         self.started += 1
         state.timer.reset(state.now_ns)
-        self._votes = Votes(state.membership)  # the own vote counts once it is on the disk
+        self._votes = Votes(state.membership)  # its own vote counts once it is durable
         self._request_votes(state.term, pre=False, transfer=transfer)
 
     def _request_votes(self, term: int, *, pre: bool, transfer: bool) -> None:
@@ -91,17 +91,17 @@ class Election:
                 state.outbox.send(voter, message)
 
     def own_vote_stored(self) -> None:
-        """The candidate's vote for itself is on its disk."""
+        """Count the candidate's vote for itself, which has become durable."""
         self._votes.count(self._state.server, True)
         self._decide()
 
     def vote_received(self, sender: int, message: VoteReply) -> None:
-        """A voter answered."""
+        """Handle a voter's reply."""
         state = self._state
         if state.role is not (Role.PRE_CANDIDATE if message.pre else Role.CANDIDATE):
             return
         if message.granted and message.term != state.term + message.pre:
-            return  # of another election
+            return  # a vote in another election
         self._votes.count(sender, message.granted)
         self._decide()
 
@@ -110,13 +110,13 @@ class Election:
         if self._votes.won:
             if state.role is Role.PRE_CANDIDATE:
                 self.start(transfer=False)
-            elif state.hard_state == state.stored_hard_state:  # else when it is
+            elif state.hard_state == state.stored_hard_state:  # otherwise once it is stored
                 state.become_leader()
         elif self._votes.lost:
             state.become_follower(0)
 
     def timeout_now(self, sender: int) -> None:
-        """The leader hands over to this member (thesis section 3.10)."""
+        """Handle the leader's transfer of leadership to this member (thesis section 3.10)."""
         state = self._state
         follows = state.leadership is None and state.leader_id in (0, sender)
         if follows and state.membership.may_lead and state.timer.may_stand(state.now_ns):
@@ -134,7 +134,7 @@ class Election:
             state.outbox.send(sender, VoteReply(term, True, granted))
             return
         if has_leader and not message.transfer:
-            # Without adopting the term (thesis section 4.2.3).
+            # Refuse without adopting the term (thesis section 4.2.3).
             state.outbox.send(sender, VoteReply(state.term, False, False))
             return
         if message.term > state.term:
@@ -148,10 +148,10 @@ class Election:
         state.outbox.send(sender, VoteReply(state.term, False, granted))
 
     def _is_eligible(self, message: RequestVote) -> bool:
-        """Whether the candidate's log is at least as up-to-date as this one (section 5.4.1).
+        """Whether the candidate's log is at least as up-to-date as the local log (section 5.4.1).
 
-        A member that sees itself as a learner votes when it is asked: it may have been made a voter
-        by a record that has not arrived yet. A member that belongs to no group yet gives no vote.
+        A member that considers itself a learner votes on request: a record that has not arrived yet
+        may have made it a voter. A member that belongs to no group yet grants no vote.
         """
         state = self._state
         known = bool(state.membership.current.voters)

@@ -1,6 +1,6 @@
-"""When a member last heard from a leader, and when it starts an election. Pure.
+"""The election timer: tracks the last contact with a leader and the next election. Pure.
 
-Raft section 5.2; a member that heard from a leader gives no vote: thesis section 4.2.3.
+Raft section 5.2; withholding votes while a leader is active: thesis section 4.2.3.
 """
 
 from collections.abc import Callable
@@ -9,26 +9,26 @@ from .contract import Timing
 
 
 class ElectionTimer:
-    """Expires when no leader was heard for a random time."""
+    """Expires when no message of a leader has arrived for a randomised timeout."""
 
     def __init__(self, timing: Timing, below: Callable[[int], int], now_ns: int) -> None:
         self._timing = timing
         self._below = below
         self._heard_ns = now_ns
-        """When a live leader was heard. A start counts: before it there may have been one, whose
-        lease rests on this member (thesis section 6.4.1)."""
+        """When a live leader last sent a message. Start-up counts as one: a leader lease from
+        before the restart may depend on this member (thesis section 6.4.1)."""
         self._not_before_ns = now_ns
-        """This member does not start an election before."""
+        """The earliest time at which this member may start an election."""
         self._excused = False
-        """Whether a late tick was excused since a leader was heard."""
+        """Whether a late tick has extended the deadline since the last message of a leader."""
         self._wait_ns = 0
-        """From one to two shortest election time-outs, drawn anew for each election."""
+        """One to two times the minimum election timeout, chosen again for each election."""
         self.deadline_ns: int | None = None
         """When to start an election; None: never."""
         self.reset(now_ns)
 
     def reset(self, now_ns: int) -> None:
-        """Draw a new random time-out (section 5.2)."""
+        """Restart with a new random timeout (section 5.2)."""
         shortest = self._timing.election_min_ns
         self._wait_ns = shortest + self._below(shortest)
         self._restart(now_ns)
@@ -37,35 +37,35 @@ class ElectionTimer:
         self.deadline_ns = max(now_ns + self._wait_ns, self._not_before_ns)
 
     def leader_heard(self, now_ns: int) -> None:
-        """A message of a leader came in."""
+        """Record that a message of a leader has arrived."""
         self._heard_ns = now_ns
         self._excused = False
         self._restart(now_ns)
 
     def stop(self) -> None:
-        """This member is no voter, so it starts no election."""
+        """Stop the timer: a non-voter starts no election."""
         self.deadline_ns = None
 
     def defer(self, now_ns: int) -> None:
-        """Let others lead: start no election for two of the longest election time-outs."""
+        """Yield to other members: start no election for twice the maximum election timeout."""
         self._not_before_ns = now_ns + 4 * self._timing.election_min_ns
 
     def leadership_ended(self, now_ns: int) -> None:
-        """This member led itself until now. It need not protect its own lease."""
+        """Record that this member has stepped down. It need not protect its own leader lease."""
         self._heard_ns = now_ns - self._timing.election_min_ns
         self._excused = False
 
     def may_stand(self, now_ns: int) -> bool:
-        """Whether this member may start an election when it is asked to."""
+        """Whether this member may start an election on request."""
         return now_ns >= self._not_before_ns
 
     def protects_leader(self, now_ns: int) -> bool:
-        """Whether a leader was heard so lately that no other member gets a vote."""
+        """Whether a leader's message is so recent that no other member may get a vote."""
         return now_ns - self._heard_ns < self._timing.election_min_ns
 
     def expired(self, now_ns: int) -> bool:
-        """Whether the deadline has passed. A process that was paused gets one more heartbeat
-        interval first, to read what the leader has sent it meanwhile."""
+        """Whether the deadline has passed. A process that was paused first gets one more heartbeat
+        interval, to read the messages that the leader has sent meanwhile."""
         if self.deadline_ns is None or now_ns < self.deadline_ns:
             return False
         if now_ns - self.deadline_ns > self._timing.heartbeat_ns and not self._excused:

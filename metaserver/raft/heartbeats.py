@@ -1,7 +1,8 @@
-"""A leader's rounds of heartbeats: they prove that it leads, and for how long. Pure.
+"""The leader's heartbeat rounds, which confirm its leadership and extend its lease. Pure.
 
-Ongaro's thesis: a leader that reaches no majority steps down (section 6.2); a majority that answers
-a round proves that the leader still led when the round began (6.4), and grants a lease (6.4.1).
+Ongaro's thesis: a leader that reaches no majority steps down (section 6.2). A majority that replies
+to a round proves that the leader still led when the round began (6.4), and grants a leader lease
+(6.4.1).
 """
 
 from collections import deque
@@ -13,37 +14,37 @@ from .replication import Follower
 
 
 class Rounds:
-    """Numbered rounds of heartbeats, and which ones a majority has answered."""
+    """Numbers the heartbeat rounds, and tracks which of them a majority has confirmed."""
 
     def __init__(self) -> None:
         self.last = 0
-        """The number of the last one that has begun."""
+        """The number of the latest round."""
         self.confirmed_ns: int | None = None
-        """When the last one began that a majority has answered. Only rises."""
+        """The start time of the latest confirmed round. It never decreases."""
         self._open: deque[tuple[int, int]] = deque()
-        """(number, when it began) of those that no majority has answered yet; both rise."""
+        """(number, start time) of the unconfirmed rounds; both increase."""
 
     def begin(self, now_ns: int) -> int:
-        """The number of a new one."""
+        """Start a round, and return its number."""
         self.last += 1
         self._open.append((self.last, now_ns))
         return self.last
 
     def confirm(self, number: int) -> None:
-        """A majority has answered that one, and so those before it."""
+        """Record that a majority has confirmed this round, and thereby all earlier rounds."""
         while self._open and self._open[0][0] <= number:
             self.confirmed_ns = self._open.popleft()[1]
 
 
 def lease_ns(timing: Timing, vote_timeout_ns: int) -> int:
-    """How long a lease lasts from the beginning of its round: as long as no voter that answered
-    gives its vote to another, by the slowest of clocks (thesis section 6.4.1). ``vote_timeout_ns``:
-    of the least patient voter."""
+    """Return the duration of a leader lease from the start of its round: the time for which every
+    voter that replied withholds its vote, allowing for clock drift (thesis section 6.4.1).
+    ``vote_timeout_ns`` is the shortest timeout of any voter."""
     return max(0, vote_timeout_ns - vote_timeout_ns // timing.drift_parts - timing.drift_ns)
 
 
 class Heartbeats:
-    """When the next round is due, and what the answers to earlier ones prove."""
+    """Schedules heartbeat rounds, and derives the leader lease and quorum loss from the replies."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class Heartbeats:
         """When the next round is due."""
         self._lease_ns = 0
         self._excused_ns = now_ns
-        """No follower is blamed for silence before this time."""
+        """The silence of followers before this time is not counted."""
         self._excused_heard_ns = -1
 
     @property
@@ -71,12 +72,12 @@ class Heartbeats:
         return self._rounds.last
 
     def begin_round(self, now_ns: int) -> int:
-        """The number of the round that begins."""
+        """Start a round, and return its number."""
         self.due_ns = now_ns + self._timing.heartbeat_ns
         return self._rounds.begin(now_ns)
 
     def confirm_rounds(self) -> int:
-        """The last round that a majority has answered."""
+        """Return the latest round to which a majority has replied."""
         number = self._membership.agreed(self._answered_round)
         self._rounds.confirm(number)
         return number
@@ -84,17 +85,17 @@ class Heartbeats:
     def _answered_round(self, server: int) -> int:
         return self._rounds.last if server == self._server else self._followers[server].round
 
-    # --- the lease -------------------------------------------------------------------------------
+    # --- the leader lease ------------------------------------------------------------------------
 
     @property
     def lease_until_ns(self) -> int:
-        """Until then a majority gives its votes to no other member; 0: nothing is proved yet."""
+        """Until this time a majority votes for no other member; 0: no round is confirmed yet."""
         began_ns = self._rounds.confirmed_ns
         return 0 if began_ns is None else began_ns + self._lease_ns
 
     def measure_lease(self) -> None:
-        """Set the lease by the least patient voter, as each has a configuration of its own. A voter
-        that does not tell its patience counts as patient as this member."""
+        """Derive the lease duration from the shortest timeout of any voter, as each is configured
+        separately. A voter that reports no timeout is assumed to have this member's."""
         own_ns = self._timing.election_min_ns
         voters = (self._followers.get(one) for one in self._membership.voters)
         told_ns = [one.vote_timeout_ns for one in voters if one is not None and one.vote_timeout_ns]
@@ -103,7 +104,7 @@ class Heartbeats:
     # --- contact with a majority -----------------------------------------------------------------
 
     def _quorum_heard_ns(self, now_ns: int) -> int:
-        """When a majority was heard last."""
+        """Return the time of the last contact with a majority."""
 
         def heard_ns(server: int) -> int:
             if server == self._server:
@@ -114,9 +115,9 @@ class Heartbeats:
         return self._membership.agreed(heard_ns)
 
     def has_lost_quorum(self, now_ns: int) -> bool:
-        """Whether no majority has answered for a shortest election time-out (thesis section 6.2).
+        """Whether no majority has replied for the minimum election timeout (thesis section 6.2).
 
-        A process that was paused gets that time once, to read what was answered meanwhile.
+        A process that was paused gets this time once more, to read the replies that have arrived.
         """
         heard_ns = self._quorum_heard_ns(now_ns)
         late_ns = now_ns - max(heard_ns, self._excused_ns) - self._timing.election_min_ns
@@ -128,6 +129,6 @@ class Heartbeats:
         return True
 
     def deadline_ns(self, now_ns: int) -> int:
-        """When the next round is due, or the majority counts as lost."""
+        """Return when the next round is due or the majority counts as lost, whichever is first."""
         quorum_ns = max(self._quorum_heard_ns(now_ns), self._excused_ns)
         return min(self.due_ns, quorum_ns + self._timing.election_min_ns)

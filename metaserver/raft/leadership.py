@@ -1,7 +1,7 @@
-"""One leadership: what a member knows and does from its election until it follows again. Pure.
+"""The state and the actions of a leader, from its election until it steps down. Pure.
 
-Raft figure 2, "Leaders": replication and commitment (sections 5.3, 5.4.2), heartbeats, and strong
-reads (thesis section 6.4). Parts: ``replication``, ``heartbeats``, ``read_index``,
+Raft figure 2, "Leaders": replication and commitment (sections 5.3, 5.4.2), heartbeats, and
+linearisable reads (thesis section 6.4). Parts: ``replication``, ``heartbeats``, ``read_index``,
 ``reconfiguration`` and ``transfer``.
 """
 
@@ -21,7 +21,7 @@ from .replication import Follower
 from .transfer import Transfer
 
 UNBOUNDED_NS = (1 << 63) - 1
-"""The lease of a member that is a majority on its own."""
+"""The end of the leader lease of a sole voter."""
 
 
 class Leadership:
@@ -43,7 +43,7 @@ class Leadership:
         self._membership = membership
         self._outbox = outbox
         self._followers = followers = dict[int, Follower]()
-        """All other members, and removed ones until they know that they are removed."""
+        """All other members, and removed members until they have learnt of their removal."""
         self._heartbeats = Heartbeats(server, followers, membership, timing, now_ns)
         self._reads = LeaderReads()
         self._reconfiguration = Reconfiguration(
@@ -51,22 +51,22 @@ class Leadership:
         )
         self._transfer = Transfer(term, log, membership, followers, timing, outbox)
         self.must_step_down = False
-        """The member is to follow: it lost its majority, its records, or its place in the group."""
+        """Set when the leader has lost its majority, its records, or its membership."""
         self._reconfiguration.add_followers(now_ns)
-        # The first record makes all before it committed with it (section 5.4.2).
+        # Committing the first record also commits all earlier records (section 5.4.2).
         log.append([Record(term, log.last_index + 1, b"", Kind.NOOP)])
-        if membership.index == 0:  # the founding one, which never was in the log
+        if membership.index == 0:  # the founding configuration, which was never logged
             self._reconfiguration.append(membership.current, now_ns)
         self._begin_round(now_ns)
 
     def progress(self) -> dict[int, Progress]:
-        """See the contract."""
+        """See ``Core.progress``."""
         return {server: self._followers[server].progress() for server in self._membership.peers}
 
     # --- replication -----------------------------------------------------------------------------
 
     def propose(self, bodies: Sequence[bytes]) -> Sequence[Record]:
-        """See the contract."""
+        """See ``Core.propose``."""
         self._transfer.check_none()
         first, term = self._log.last_index + 1, self._term
         records = [Record(term, index, body) for index, body in enumerate(bodies, first)]
@@ -74,7 +74,7 @@ class Leadership:
         return records
 
     def prepare(self, now_ns: int) -> None:
-        """Before a Ready: answer reads, and send the records that can go out."""
+        """Prepare a Ready: answer reads, and send the records that can be sent."""
         if not self._followers and not self._reads.has_new:
             return
         if self._log.has_committed(self._term):
@@ -83,8 +83,8 @@ class Leadership:
         self._send_appends()
 
     def _send_appends(self) -> None:
-        # A member that is a majority on its own may yet have to forget what finds no room on its
-        # disk: no other member is to have it before.
+        # A sole voter may still have to discard records that do not fit on its disk, so it sends
+        # only durable records.
         log, sole = self._log, self._membership.is_sole
         last_index = log.stable_index if sole else log.last_index
         last_round = self._heartbeats.last_round
@@ -95,7 +95,7 @@ class Leadership:
                 self._outbox.send_early(server, append)
 
     def append_answered(self, sender: int, reply: AppendReply, now_ns: int) -> None:
-        """A follower answered an Append."""
+        """Handle a follower's reply to an Append."""
         follower = self._followers.get(sender)
         if follower is None:
             return  # it was removed meanwhile
@@ -112,8 +112,8 @@ class Leadership:
                 self._notify_readers()
 
     def advance_commit_index(self, now_ns: int) -> None:
-        """Commit what a majority has on disk, if it is of this term: a record of an older term
-        could still be replaced (section 5.4.2, figure 8)."""
+        """Commit the highest record that a majority has on disk, if it is of this term: a record of
+        an older term could still be replaced (section 5.4.2, figure 8)."""
         agreed = self._membership.agreed(self._match_index)
         if agreed > self._log.commit_index and self._log.terms.at(agreed) == self._term:
             self._log.commit(agreed)
@@ -125,8 +125,8 @@ class Leadership:
         return self._followers[server].match_index
 
     def unstable_forgotten(self, *, alone: bool) -> None:
-        """There was no room on the disk for the latest records. ``alone``: no other member can have
-        them, and this one leads on without them."""
+        """Handle the loss of the latest records to a full disk. ``alone``: no other member can have
+        them, and this member remains the leader without them."""
         if alone and self._log.last_term == self._term:
             self._reconfiguration.rolled_back()
             for follower in self._followers.values():
@@ -134,14 +134,14 @@ class Leadership:
             return
         successor = self._transfer.most_up_to_date()
         if successor and not alone:
-            # It may have those records, and they may become committed.
+            # The successor may have the discarded records, which may then be committed.
             self._transfer.send_timeout_now(successor)
         self.must_step_down = True
 
     # --- heartbeats ------------------------------------------------------------------------------
 
     def tick(self, now_ns: int) -> None:
-        """Begin a round when one is due; give up what takes too long."""
+        """Start a heartbeat round if one is due, and abandon operations that have timed out."""
         if self._heartbeats.has_lost_quorum(now_ns):
             self.must_step_down = True
             return
@@ -149,10 +149,10 @@ class Leadership:
         self._reconfiguration.tick(now_ns)
         if self._followers and now_ns >= self._heartbeats.due_ns:
             self._begin_round(now_ns)
-            self._transfer.proceed()  # once more: the TimeoutNow may have been lost
+            self._transfer.proceed()  # repeat: the TimeoutNow may have been lost
 
     def deadline_ns(self, now_ns: int) -> int | None:
-        """When ``tick`` has something to do."""
+        """Return when ``tick`` must be called next."""
         if not self._followers:
             return None
         deadline_ns = self._heartbeats.deadline_ns(now_ns)
@@ -161,17 +161,17 @@ class Leadership:
         )
 
     def _begin_round(self, now_ns: int) -> None:
-        """Tell all members that this one leads, and ask whether they agree."""
+        """Send a heartbeat to every member, asking it to confirm the leadership."""
         number = self._heartbeats.begin_round(now_ns)
         if self._log.has_committed(self._term):
             self._reads.bind(number, self._log.commit_index)
         for server, follower in self._followers.items():
             self._outbox.send_early(server, follower.heartbeat(self._term, number))
-        # A member that is a majority on its own has answered; a learner may never do.
+        # A sole voter confirms the round by itself; a learner may never reply.
         self._heartbeats.confirm_rounds()
 
     def heartbeat_answered(self, sender: int, reply: HeartbeatReply, now_ns: int) -> None:
-        """A follower answered a heartbeat."""
+        """Handle a follower's reply to a heartbeat."""
         follower = self._followers.get(sender)
         if follower is not None:
             follower.heard_ns = now_ns
@@ -188,7 +188,7 @@ class Leadership:
 
     @property
     def lease_until_ns(self) -> int:
-        """See the contract."""
+        """See ``Core.lease_until_ns``."""
         transfer = self._transfer
         if transfer.successor or transfer.sent_timeout_now:
             return 0
@@ -196,17 +196,17 @@ class Leadership:
             return 0
         return UNBOUNDED_NS if self._membership.is_sole else self._heartbeats.lease_until_ns
 
-    # --- strong reads ----------------------------------------------------------------------------
+    # --- linearisable reads ----------------------------------------------------------------------
 
     def read(self, reader: Reader) -> None:
-        """Answer with a read index as soon as it is proved that this member leads."""
+        """Answer with a read index as soon as the leadership is confirmed."""
         self._reads.add(reader)
 
     def _serve_reads(self, now_ns: int) -> None:
-        """Answer under the lease, or begin a round for all reads that wait."""
+        """Answer under the leader lease, or start one round for all waiting reads."""
         if not self._reads.has_new:
             return
-        # A member that is a majority on its own leads until it hands over, lease or not.
+        # A sole voter leads until it transfers leadership, with or without a lease.
         if self._membership.is_sole or now_ns < self.lease_until_ns:
             for reader in self._reads.take_all():
                 self._answer_read(reader, self._log.commit_index)
@@ -214,7 +214,7 @@ class Leadership:
             self._begin_round(now_ns)
 
     def fail_reads(self) -> None:
-        """Refuse all reads that wait: this member does not lead any more."""
+        """Refuse all waiting reads, because this member has stepped down."""
         for reader in self._reads.take_all():
             self._answer_read(reader, None)
 
@@ -230,7 +230,7 @@ class Leadership:
             follower.reads_index = max(follower.reads_index, index)
 
     def _notify_readers(self) -> None:
-        """Tell members that wait for a read what is committed, before the next round does."""
+        """Send the commit index to members with waiting reads, ahead of the next round."""
         commit_index = self._log.commit_index
         for server, follower in self._followers.items():
             sent = follower.sent_commit_index
@@ -241,7 +241,7 @@ class Leadership:
         heartbeat = follower.commit_notice(self._term, self._heartbeats.last_round)
         self._outbox.send_early(server, heartbeat)
 
-    # --- changes of the group, and of its leader -------------------------------------------------
+    # --- membership changes and leadership transfer ----------------------------------------------
 
     def change_members(
         self,
@@ -250,12 +250,12 @@ class Leadership:
         places: Sequence[ServerPlace],
         now_ns: int,
     ) -> None:
-        """See the contract."""
+        """See ``Core.change_members``."""
         self._transfer.check_none()
         self._reconfiguration.change_members(voters, learners, places, now_ns)
 
     def settle_membership(self, now_ns: int) -> None:
-        """Continue a change of members, and step down when it has removed this one (section 6)."""
+        """Continue a membership change, and step down if it has removed this member (section 6)."""
         if self.must_step_down or not self._reconfiguration.settle(now_ns):
             return
         for server, follower in self._followers.items():
@@ -265,11 +265,11 @@ class Leadership:
         self.must_step_down = True
 
     def is_leaving(self, server: int) -> bool:
-        """Whether that member may still answer, although it was removed."""
+        """Whether replies of a removed member are still accepted."""
         return self._reconfiguration.is_leaving(server)
 
     def transfer(self, server: int, now_ns: int) -> None:
-        """See the contract."""
+        """See ``Core.transfer``."""
         if server == self._transfer.successor:
             return
         self._transfer.check_none()
@@ -278,6 +278,6 @@ class Leadership:
         self._transfer.begin(server, now_ns)
 
     def check_invariants(self) -> None:
-        """What is written at the fields."""
+        """Assert the invariants that the docstrings of the fields state."""
         for follower in self._followers.values():
             follower.check_invariants()

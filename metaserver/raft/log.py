@@ -1,4 +1,4 @@
-"""The log as consensus sees it: the terms of all records, the bodies of those not on disk. Pure."""
+"""Raft's view of the log: the terms of all records, and the bodies of those not on disk. Pure."""
 
 from collections.abc import Sequence
 
@@ -7,33 +7,33 @@ from .terms import Terms
 
 
 class RaftLog:
-    """Records up to ``stable_index`` are on this disk; those behind it still have to get there."""
+    """Records up to ``stable_index`` are on the local disk; later records are not written yet."""
 
     def __init__(self, terms: Terms, applied_index: int = 0) -> None:
-        """Of a log with these terms, all of it on the disk."""
+        """Start from a log with these terms, all of which is on disk."""
         assert applied_index <= terms.last_index, "a state ahead of its log"
         self.terms = terms.copy()
         self.last_index = terms.last_index
-        """As ``terms`` has it: it is asked for more often than anything else."""
+        """A copy of ``terms.last_index``, which is the most frequently read value."""
         self.stable_index = terms.last_index
         self.unstable: list[Record] = []
-        """Records ``stable_index + 1`` to ``last_index``, without a hole."""
+        """Records ``stable_index + 1`` to ``last_index``, without gaps."""
         self.commit_index = applied_index
-        """Only rises, at most to the log's end; what is committed is never truncated."""
+        """Increases up to the end of the log. Committed records are never truncated."""
         self.applied_index = applied_index
-        """How far the driver has applied; at most ``commit_index``."""
+        """The last index that the driver has applied; at most ``commit_index``."""
 
     @property
     def last_term(self) -> int:
         return self.terms.last_term
 
     def append(self, records: Sequence[Record]) -> None:
-        """More records, which follow the last one and whose terms do not fall."""
+        """Append records that follow the last record and whose terms do not decrease."""
         if not records:
             return
         first, last = records[0], records[-1]
         assert first.index == self.last_index + 1, (first.index, self.last_index)
-        if first.term == last.term:  # terms never fall, so all of them are of this one
+        if first.term == last.term:  # terms never decrease, so all records have this term
             self.terms.append(first.term, len(records))
         else:
             for record in records:
@@ -42,17 +42,17 @@ class RaftLog:
         self.unstable.extend(records)
 
     def truncate_from(self, index: int) -> None:
-        """Remove the record at ``index`` and all behind it."""
+        """Remove the record at ``index`` and all later records."""
         self.terms.drop_from(index)
         self.last_index = index - 1
         del self.unstable[max(0, index - self.stable_index - 1) :]
         self.stable_index = min(self.stable_index, index - 1)
 
     def stored(self, records: Sequence[Record]) -> None:
-        """These were put on the disk. Some of them may have been truncated since."""
+        """Mark these records as durable. Some of them may have been truncated since."""
         for record in reversed(records):
-            # The same term at the same index is the same record (Raft section 5.3, Log Matching),
-            # and all before it are the same too.
+            # The same term at the same index implies the same record, and the same earlier records
+            # (Raft section 5.3, Log Matching).
             if self.terms.at(record.index) == record.term:
                 count = record.index - self.stable_index
                 if count > 0:
@@ -61,37 +61,38 @@ class RaftLog:
                 return
 
     def commit(self, index: int) -> None:
-        """Records up to ``index`` are committed. An index below the present one changes nothing."""
+        """Advance the commit index to ``index``. A lower index changes nothing."""
         if index > self.commit_index:
             assert index <= self.last_index, (index, self.last_index)
             self.commit_index = index
 
     def has_committed(self, term: int) -> bool:
-        """Whether a record of this term is committed. Before, its leader does not know what is
-        (Raft section 5.4.2)."""
+        """Whether a record of this term is committed. Until then the term's leader does not know
+        the commit index (Raft section 5.4.2)."""
         return self.terms.at(self.commit_index) == term
 
     def forget_unstable(self) -> None:
-        """What is not on the disk never was in the log."""
+        """Discard the records that are not on disk."""
         self.truncate_from(self.stable_index + 1)
-        # A forgotten record may be committed: this member has to learn that again.
+        # A discarded record may be committed: this member has to learn the commit index again.
         self.commit_index = min(self.commit_index, self.last_index)
 
     def restore(self, index: int, term: int) -> None:
-        """A snapshot that ends with this record replaced the whole log."""
+        """Reset the log after a snapshot that ends with this record has replaced it."""
         self.terms = Terms(index + 1, term)
         self.unstable.clear()
         self.last_index = self.stable_index = self.commit_index = self.applied_index = index
 
     def up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so is at least as up-to-date as this one (Raft 5.4.1)."""
+        """Whether a log with this last record is at least as up-to-date as this log (Raft
+        5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> int:
-        """The highest index, at most ``index``, at which this log may agree with one that has a
+        """Return the highest index, at most ``index``, at which this log may match a log that has a
         record of ``term`` at ``index`` (Raft section 5.3: skip a term at a time).
 
-        Terms never fall, so where the other log has ``term`` or less this one cannot agree with a
-        record of a higher term.
+        Terms never decrease, so the other log has ``term`` or less up to ``index``, and no local
+        record of a higher term can match it.
         """
         return min(index, self.terms.last_up_to(term))

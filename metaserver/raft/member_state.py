@@ -1,6 +1,6 @@
-"""What a member knows and is: term, vote, log, configuration and role (Raft figure 2). Pure.
+"""The state of a member: term, vote, log, configuration and role (Raft figure 2). Pure.
 
-``core.Member`` hands this one object to its parts.
+``core.Member`` shares this object among its parts.
 """
 
 from .contract import Begin, HardState, Role
@@ -13,17 +13,17 @@ from .read_index import FollowerReads
 
 
 class MemberState:
-    """The state of one member, and how its role and term change."""
+    """The state of one member, and the transitions of its role and term."""
 
     def __init__(self, begin: Begin) -> None:
         self.server = begin.server
         self.timing = begin.timing
         self.now_ns = begin.now_ns
-        """The time of the latest call of the driver."""
+        """The time of the driver's latest call."""
         self.hard_state = begin.hard_state
-        """The term never falls; within a term the vote is given at most once (section 5.2)."""
+        """The term never decreases; at most one vote is cast in a term (section 5.2)."""
         self.stored_hard_state = begin.hard_state
-        """The one on the disk. ``outbox.messages`` wait until it is the one above."""
+        """The hard state on disk. ``outbox.messages`` wait until it equals ``hard_state``."""
         if begin.terms.last_term > begin.hard_state.term:
             # A snapshot was installed, and the process ended before its term was stored.
             self.hard_state = HardState(begin.terms.last_term, 0)
@@ -36,12 +36,12 @@ class MemberState:
         )
         self.role = Role.FOLLOWER
         self.leader_id = 0
-        """The server that leads in this term; 0: unknown."""
+        """The leader of this term; 0: unknown."""
         self.leadership: Leadership | None = None
-        """What only a leader has; None in any other role."""
+        """The leader's state; None in any other role."""
         self.timer = ElectionTimer(begin.timing, begin.below, begin.now_ns)
         self.forwarded_reads = FollowerReads(begin.timing, begin.now_ns)
-        """Reads for which this member asks the leader."""
+        """Reads for which this member queries the leader."""
         self.outbox = Outbox(begin.server)
 
     @property
@@ -49,10 +49,10 @@ class MemberState:
         return self.hard_state.term
 
     def adopt_term(self, term: int) -> None:
-        """A higher term has begun: follow, with a vote to give."""
+        """Become a follower in a higher term, with no vote cast."""
         assert term > self.term, (term, self.term)
         self.become_follower(0)
-        # A leader of the new term may replace the records that these speak of.
+        # A leader of the new term may replace the records that the queued replies acknowledge.
         self.outbox.retract_acknowledgements()
         self.hard_state = HardState(term, 0)
 
@@ -69,13 +69,13 @@ class MemberState:
         self.leader_id = leader_id
 
     def leader_heard(self, leader_id: int) -> None:
-        """A message of this term's leader came in."""
+        """Record that a message of this term's leader has arrived."""
         if self.leader_id != leader_id or self.role is not Role.FOLLOWER:
             self.become_follower(leader_id)
         self.timer.leader_heard(self.now_ns)
 
     def become_leader(self) -> None:
-        """The election is won."""
+        """Become the leader after winning an election."""
         assert self.hard_state == self.stored_hard_state == HardState(self.term, self.server)
         self.role = Role.LEADER
         self.leader_id = self.server
@@ -90,18 +90,18 @@ class MemberState:
         )
 
     def step_down_if_due(self) -> None:
-        """Follow when the leadership says that it is over."""
+        """Become a follower if ``Leadership.must_step_down`` is set."""
         if self.leadership is not None and self.leadership.must_step_down:
             self.become_follower(0)
 
     def check_invariants(self) -> None:
-        """What is written at the fields, in one place."""
+        """Assert the invariants that the docstrings of the fields state."""
         log, term = self.log, self.term
         assert log.applied_index <= log.commit_index <= log.last_index
         assert log.last_index == log.terms.last_index
         assert log.stable_index + len(log.unstable) == log.last_index
         assert not log.unstable or log.unstable[0].index == log.stable_index + 1
-        assert log.last_term <= term, "no record is of a term to come"
+        assert log.last_term <= term, "a record has a future term"
         assert self.membership.index <= log.last_index
         stored = self.stored_hard_state
         assert stored.term <= term

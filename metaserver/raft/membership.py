@@ -9,7 +9,8 @@ from ...fs.messages.raft import Configuration
 
 
 class Membership:
-    """The configurations that are in force or may come back, and what follows from the latest."""
+    """The current configuration, those that a rollback may restore, and values derived from
+    them."""
 
     def __init__(
         self,
@@ -19,22 +20,22 @@ class Membership:
         *,
         index: int,
     ) -> None:
-        """``configuration`` is committed, and in force at ``index`` (0: it never was in the log);
-        ``later`` follow it in the log."""
+        """``configuration`` is committed and in force at ``index`` (0: it was never logged); the
+        configurations in ``later`` follow it in the log."""
         self._server = server
         self._known: list[tuple[int, Configuration]] = [(index, configuration), *later]
-        """Indexes rise strictly. The first one is committed, those behind it may be rolled back."""
+        """Indexes increase strictly. The first item is committed; the others may be rolled back."""
         self._refresh()
 
     def _refresh(self) -> None:
         self.index, self.current = self._known[-1]
         now = self.current
         self.voter_sets = (now.voters, now.voters_before) if now.voters_before else (now.voters,)
-        """A decision needs a majority of each: of C_new and C_old while the two are joint."""
+        """A decision needs a majority of each set: of C_new and C_old during joint consensus."""
         self.voters = frozenset(now.voters) | frozenset(now.voters_before)
         self.is_voter = self._server in self.voters
         self.is_sole = self.voters == {self._server}
-        """Whether this member is a majority on its own."""
+        """Whether this member is the only voter."""
         self.peers = tuple(
             server
             for server in dict.fromkeys((*now.voters, *now.voters_before, *now.learners))
@@ -47,10 +48,10 @@ class Membership:
 
     @property
     def may_lead(self) -> bool:
-        """Whether this member is a voter, or will be one again if a record is rolled back.
+        """Whether this member is a voter, or becomes one again if a record is rolled back.
 
-        A member that its latest configuration leaves out still stands for election until that one
-        is committed: perhaps no other log is long enough (thesis section 4.2.2).
+        A member that its latest configuration excludes still stands for election until that
+        configuration is committed: possibly no other log is long enough (thesis section 4.2.2).
         """
         return self.is_voter or any(
             self._server in known.voters or self._server in known.voters_before
@@ -59,26 +60,25 @@ class Membership:
 
     @property
     def always_sole(self) -> bool:
-        """Whether this member is the only voter by whichever of them is committed."""
+        """Whether this member is the only voter in every configuration that may be committed."""
         return all(
             {self._server} == {*known.voters, *known.voters_before} for _, known in self._known
         )
 
     def is_removed(self, server: int) -> bool:
-        """Whether it was a member, and no truncation of the log can make it one again."""
+        """Whether a server was removed, and no truncation of the log can make it a member again."""
         return server in self._known[0][1].removed
 
-    # --- what happens to the log -----------------------------------------------------------------
+    # --- changes of the log ----------------------------------------------------------------------
 
     def appended(self, index: int, configuration: Configuration) -> None:
-        """The record at ``index`` is a configuration."""
+        """Adopt the configuration that was appended at ``index``."""
         assert index > self.index, (index, self.index)
         self._known.append((index, configuration))
         self._refresh()
 
     def truncated_from(self, index: int) -> bool:
-        """Records from ``index`` on are gone: return to an earlier configuration. Whether anything
-        changed."""
+        """Roll back the configurations from ``index`` on. Return whether anything changed."""
         if self.index < index:
             return False
         while self._known[-1][0] >= index:
@@ -88,12 +88,12 @@ class Membership:
         return True
 
     def committed(self, index: int) -> None:
-        """Records up to ``index`` are applied: the members that they remove stay removed."""
+        """Record that the log is applied up to ``index``, which makes its removals final."""
         while len(self._known) > 1 and self._known[1][0] <= index:
             del self._known[0]
 
     def restored(self, index: int, configuration: Configuration) -> None:
-        """A snapshot replaced the log."""
+        """Adopt the configuration of a snapshot that has replaced the log."""
         self._known = [(index, configuration)]
         self._refresh()
 

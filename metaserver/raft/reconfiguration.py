@@ -1,6 +1,6 @@
-"""Changes of the group: joint consensus (Raft section 6; thesis section 4.3). Pure.
+"""Membership changes by joint consensus (Raft section 6; thesis section 4.3). Pure.
 
-The leader goes from C_old by way of C_old,new to C_new. Each is a record in the log.
+The leader moves from C_old through C_old,new to C_new. Each configuration is a record in the log.
 """
 
 from collections.abc import Iterable, Sequence
@@ -36,9 +36,10 @@ class Reconfiguration:
         self._heartbeats = heartbeats
         self._timing = timing
         self._settled_index = 0
-        """The configuration at that index is committed, and what follows from that is done."""
+        """The index of the last configuration that is committed and fully processed."""
         self._removed_until_ns: dict[int, int] = {}
-        """Members that a committed configuration removed, and how long they still get the log."""
+        """Members that a committed configuration has removed, and until when they receive the
+        log."""
 
     def change_members(
         self,
@@ -47,9 +48,9 @@ class Reconfiguration:
         places: Sequence[ServerPlace],
         now_ns: int,
     ) -> None:
-        """See the contract."""
+        """See ``Core.change_members``."""
         if self._membership.is_joint or self._membership.index > self._log.commit_index:
-            raise TideError(Code.BUSY, "another change of members is under way; wait for its end")
+            raise TideError(Code.BUSY, "another membership change is under way; wait for its end")
         if not self._log.has_committed(self._term):
             raise TideError(Code.BUSY, "this leader has only just been elected; try again")
         now = self._membership.current
@@ -65,24 +66,25 @@ class Reconfiguration:
         self.add_followers(now_ns)
 
     def add_followers(self, now_ns: int) -> None:
-        """Make followers of new members."""
+        """Create a follower for each new member."""
         for peer in self._membership.peers:
             if peer not in self._followers:
                 self._followers[peer] = Follower(self._log, now_ns)
         self._heartbeats.measure_lease()
 
     def settle(self, now_ns: int) -> bool:
-        """Continue a change whose configuration is committed. Whether it has removed the leader."""
+        """Continue a change whose configuration is committed. Return whether it removed the
+        leader."""
         membership, log = self._membership, self._log
         if self._settled_index == membership.index:
             return False
         if membership.index > log.commit_index or not log.has_committed(self._term):
             return False
         if not membership.is_voter and not membership.is_joint:
-            return membership.index <= log.applied_index  # what it has committed is answered
+            return membership.index <= log.applied_index  # first answer the committed requests
         self._settled_index = membership.index
-        # Removed members get the log until they know, or are slow to: a member that does not know
-        # that it is removed stands for election, for ever and in vain.
+        # Removed members receive the log until they have their removal, or time out: a member that
+        # is unaware of its removal would start futile elections for ever.
         until_ns = now_ns + 4 * self._timing.election_min_ns
         for server in self._followers:
             if server not in membership.peers:
@@ -94,7 +96,7 @@ class Reconfiguration:
     # --- members that leave ----------------------------------------------------------------------
 
     def is_leaving(self, server: int) -> bool:
-        """Whether that member may still answer, although it was removed."""
+        """Whether replies of a removed member are still accepted."""
         return server in self._removed_until_ns
 
     def knows_removal(self, server: int) -> bool:
@@ -116,12 +118,13 @@ class Reconfiguration:
                 self.forget(server)
 
     def rolled_back(self) -> None:
-        """The leader forgot records that it had sent to no member, perhaps a configuration."""
+        """Update the followers after the leader has discarded unsent records, which may include a
+        configuration."""
         for server in [one for one in self._followers if one not in self._membership.peers]:
             self.forget(server)
 
 
-# --- from one configuration to the next ----------------------------------------------------------
+# --- configuration transitions -------------------------------------------------------------------
 
 
 def plan_change(
@@ -130,11 +133,11 @@ def plan_change(
     learners: Sequence[int],
     places: Sequence[ServerPlace],
 ) -> Configuration:
-    """The next configuration on the way from ``now`` to these members: joint when the voters
-    change (Raft section 6). INVALID, in words, when that group must not be.
+    """Return the next configuration on the way from ``now`` to these members; it is joint if the
+    voters change (Raft section 6). INVALID if the requested group is not allowed.
 
-    A voter that is to become a learner is in both lists of the joint one: it votes until that is
-    replaced.
+    A voter that becomes a learner is in both lists of the joint configuration, and votes until that
+    configuration is replaced.
     """
     _check_members(now, voters, learners, places)
     staying = {*voters, *learners}
@@ -155,7 +158,7 @@ def plan_change(
 
 
 def after_joint(joint: Configuration) -> Configuration:
-    """C_new, to which a committed C_old,new leads."""
+    """Return the C_new that follows a committed C_old,new."""
     staying = {*joint.voters, *joint.learners}
     gone = [server for server in joint.voters_before if server not in staying]
     return Configuration(
@@ -168,7 +171,7 @@ def after_joint(joint: Configuration) -> Configuration:
 
 
 def is_same_group(now: Configuration, then: Configuration) -> bool:
-    """Whether nothing would change."""
+    """Whether a change from ``now`` to ``then`` would have no effect."""
     return (
         set(now.voters) == set(then.voters)
         and not now.voters_before
@@ -190,7 +193,7 @@ def _check_members(
 ) -> None:
     members = [*voters, *learners]
     if not voters:
-        raise _invalid("a group without voters could never decide anything; leave at least one")
+        raise _invalid("a group without voters cannot commit anything; keep at least one")
     for server in members:
         if members.count(server) > 1:
             raise _invalid(f"{server:016x} is listed twice; list each member once")
@@ -199,7 +202,7 @@ def _check_members(
         if server in now.removed:
             raise _invalid(
                 f"{server:016x} was removed from the group, and its id is never used again; "
-                "format its folder anew to get a new one"
+                "reformat its data directory to get a new id"
             )
     if len(voters) % 2 == 0:
         raise _invalid(
@@ -209,7 +212,7 @@ def _check_members(
     if len(members) > MEMBERS_MAX:
         raise _invalid(f"{len(members)} members are too many; at most {MEMBERS_MAX} are possible")
     if sorted(place.server for place in places) != sorted(members):
-        raise _invalid("each member needs exactly one place, which says how to reach it")
+        raise _invalid("each member needs exactly one address record")
 
 
 def _invalid(why: str) -> TideError:

@@ -1,7 +1,7 @@
-"""Log replication to one follower: what the leader knows of its log, and sends next. Pure.
+"""Log replication to one follower: the leader's view of its log, and what to send next. Pure.
 
-Probe until the logs are known to agree somewhere, then replicate: a pipeline of Appends, each
-following the one before it, none of them waiting for an answer (thesis section 10.2.1).
+The leader probes until it finds an index at which the logs match, and then replicates: it pipelines
+consecutive Appends without waiting for replies (thesis section 10.2.1).
 """
 
 from collections import deque
@@ -15,15 +15,15 @@ from .log import RaftLog
 
 
 class Flow(Enum):
-    """How Appends flow to a member."""
+    """The replication mode for a follower."""
 
-    PROBE = "probe"  # one at a time: it is not known yet where the logs agree
-    REPLICATE = "replicate"  # a pipeline
-    SNAPSHOT = "snapshot"  # none: what it needs is not in the log any more
+    PROBE = "probe"  # one Append at a time: the index at which the logs match is unknown
+    REPLICATE = "replicate"  # pipelined Appends
+    SNAPSHOT = "snapshot"  # no Appends: the records that it needs were truncated from the log
 
 
 class Follower:
-    """What the leader knows of one other member (figure 2: nextIndex, matchIndex)."""
+    """The leader's view of one other member (figure 2: nextIndex, matchIndex)."""
 
     __slots__ = (
         "_checked_next",
@@ -48,35 +48,36 @@ class Follower:
     def __init__(self, log: RaftLog, now_ns: int) -> None:
         self._log = log
         self.match_index = 0
-        """Its disk has the leader's log up to here. Only rises; at most the log's last index."""
+        """The follower has the leader's log on disk up to this index. It never decreases, and is at
+        most the last index of the log."""
         self.next_index = log.last_index + 1
         """The next record to send. Above ``match_index``; a guess while probing."""
         self._flow = Flow.PROBE
         self._probing = False
-        """While probing: an Append is under way."""
+        """While probing: whether an Append is in flight."""
         self._probe_round = 0
-        """The last round that had begun when it was sent."""
+        """The latest heartbeat round when the probe was sent."""
         self._probe_last = 0
-        """The last record in it."""
+        """The index of the last record in the probe."""
         self._in_flight: deque[int] = deque()
-        """While replicating: the last index of each unanswered Append, rising."""
+        """While replicating: the last index of each unanswered Append, in increasing order."""
         self._checked_round = 0
         self._checked_next = 1
-        """When that round began, everything before that index had been sent."""
+        """When round ``_checked_round`` began, all records before this index had been sent."""
         self._trial_index: int | None = None
-        """While a snapshot is needed: where the logs may agree nevertheless."""
+        """While a snapshot is needed: an index at which the logs may match nevertheless."""
         self.round = 0
-        """The last round of heartbeats that it answered."""
+        """The last heartbeat round to which the follower has replied."""
         self.vote_timeout_ns = 0
-        """How long it gives no vote to others after it has heard from a leader; 0: not told."""
+        """How long the follower withholds its vote after a leader's message; 0: not reported."""
         self.heard_ns = 0
-        """When it last answered anything; 0: never."""
+        """The time of the follower's last reply; 0: none."""
         self.since_ns = now_ns
-        """When the leader began to ask it."""
+        """When the leader began to send to the follower."""
         self.sent_commit_index = 0
-        """The highest commit index that it was sent."""
+        """The highest commit index that was sent to the follower."""
         self.reads_index = 0
-        """A read of it waits until it has heard that this is committed."""
+        """A read on the follower waits until the follower learns that this index is committed."""
 
     @property
     def needs_snapshot(self) -> bool:
@@ -88,11 +89,11 @@ class Follower:
     # --- sending -------------------------------------------------------------------------------
 
     def has_all(self, last_index: int) -> bool:
-        """Whether it has been sent everything, so that ``appends`` need not be called."""
+        """Whether all records have been sent, so that ``appends`` need not be called."""
         return self.next_index > last_index and self._flow is Flow.REPLICATE
 
     def appends(self, term: int, last_index: int, round_: int) -> Iterator[Append]:
-        """What to send now, of the records up to ``last_index``. They count as sent."""
+        """Yield the Appends to send for the records up to ``last_index``, and mark them as sent."""
         if self._flow is Flow.REPLICATE:
             while self.next_index <= last_index and len(self._in_flight) < APPENDS_IN_FLIGHT_MAX:
                 if self.next_index < self._log.terms.first_index:
@@ -129,16 +130,16 @@ class Follower:
         return self.commit_notice(term, round_)
 
     def commit_notice(self, term: int, round_: int) -> Heartbeat:
-        """One more heartbeat of a round that has begun, only to tell what is committed."""
-        # At most what it is known to have: its other records may not be the leader's.
+        """Return an extra heartbeat of the current round, which only conveys the commit index."""
+        # At most the match index: the follower's later records may differ from the leader's.
         commit_index = min(self._log.commit_index, self.match_index)
         self.sent_commit_index = max(self.sent_commit_index, commit_index)
         return Heartbeat(term, commit_index, round_)
 
-    # --- answers -------------------------------------------------------------------------------
+    # --- replies -------------------------------------------------------------------------------
 
     def append_answered(self, reply: AppendReply) -> bool:
-        """It answered an Append. Whether ``match_index`` rose."""
+        """Handle a reply to an Append. Return whether ``match_index`` increased."""
         if not reply.accepted:
             self._refused(reply)
             return False
@@ -160,18 +161,18 @@ class Follower:
             self._in_flight.clear()
             self.next_index = self.match_index + 1
             if self._probing and self._probe_last >= self.next_index:
-                # It goes over the wire in pieces, of which only the first was answered yet.
+                # The probe is sent in pieces, of which only the first has been acknowledged.
                 self._in_flight.append(self._probe_last)
                 self.next_index = self._probe_last + 1
 
     def _refused(self, reply: AppendReply) -> None:
         if reply.index <= self.match_index:
-            return  # late: it has agreed to more since
+            return  # stale: the follower has accepted more since
         if self._flow is Flow.PROBE and reply.index != self.next_index - 1:
-            return  # late: not the Append that is under way
+            return  # stale: not the Append in flight
         if self._flow is Flow.SNAPSHOT:
             return
-        # Each side skips all records whose terms rule out that the logs agree there.
+        # Each side skips all records whose terms rule out a match.
         agreed = self._log.agreement(min(reply.hint_index, reply.index - 1), reply.hint_term)
         self._probe(agreed + 1)
 
@@ -182,8 +183,11 @@ class Follower:
         self._in_flight.clear()
 
     def heartbeat_answered(self, reply: HeartbeatReply) -> bool:
-        """It answered a heartbeat; whether its patience is another one than before. Messages may be
-        lost; what was sent before that heartbeat, and is not there now, is sent again."""
+        """Handle a reply to a heartbeat. Return whether the follower's vote timeout has changed.
+
+        Messages may be lost, so records that were sent before the heartbeat and have not arrived
+        are sent again.
+        """
         self.round = max(self.round, reply.round)
         previous_vote_timeout_ns, self.vote_timeout_ns = (
             self.vote_timeout_ns,
@@ -201,13 +205,13 @@ class Follower:
         return self.vote_timeout_ns != previous_vote_timeout_ns
 
     def rolled_back(self) -> None:
-        """The leader forgot records that it had sent to nobody."""
+        """Adjust the indexes after the leader has discarded unsent records."""
         self.next_index = min(self.next_index, self._log.last_index + 1)
         self._probe_last = min(self._probe_last, self._log.last_index)
         self._trial_index = None
 
     def check_invariants(self) -> None:
-        """What is written at the fields."""
+        """Assert the invariants that the docstrings of the fields state."""
         assert self.match_index < self.next_index <= self._log.last_index + 1
         assert self.sent_commit_index <= self.match_index
         assert len(self._in_flight) <= APPENDS_IN_FLIGHT_MAX

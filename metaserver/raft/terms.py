@@ -1,4 +1,4 @@
-"""The terms of all records of a log, in little memory. Pure."""
+"""The terms of all records of a log, run-length encoded. Pure."""
 
 from bisect import bisect_right
 from typing import NamedTuple
@@ -23,7 +23,8 @@ class Terms:
         self._term_before = term_before
         self._last_index = first_index - 1
         self._runs: list[TermRun] = []
-        """Indexes and terms rise strictly: terms never fall in a log (Raft section 5.4.1)."""
+        """Indexes and terms increase strictly: terms never decrease in a log (Raft section
+        5.4.1)."""
 
     @property
     def first_index(self) -> int:
@@ -61,7 +62,7 @@ class Terms:
         self._last_index += count
 
     def drop_from(self, index: int) -> None:
-        """Remove the record at ``index`` and all behind it."""
+        """Remove the record at ``index`` and all later records."""
         assert self._first_index <= index <= self._last_index + 1, index
         while self._runs and self._runs[-1].first_index >= index:
             self._runs.pop()

@@ -1,4 +1,4 @@
-"""Leadership transfer: the leader lets another voter lead (thesis section 3.10). Pure."""
+"""Leadership transfer from the leader to another voter (thesis section 3.10). Pure."""
 
 from collections.abc import Mapping
 
@@ -12,7 +12,7 @@ from .replication import Follower
 
 
 class Transfer:
-    """The successor that an administrator wants, and the messages that start its election."""
+    """Tracks the successor that an administrator has chosen, and triggers its election."""
 
     def __init__(
         self,
@@ -32,31 +32,31 @@ class Transfer:
         self.successor = 0
         """The voter that is to lead next; 0: none."""
         self.until_ns = 0
-        """When the transfer is given up."""
+        """When the transfer is abandoned."""
         self.sent_timeout_now = False
         """However late a TimeoutNow arrives, it starts an election in which voters do not protect
-        this leader. So there is no lease any more in this term."""
+        this leader. So there is no leader lease for the rest of the term."""
 
     def check_none(self) -> None:
-        """UNAVAILABLE while a transfer is under way: the log must not grow."""
+        """Raise UNAVAILABLE while a transfer is in progress: the log must not grow."""
         if self.successor:
             raise TideError(Code.UNAVAILABLE, f"{self.successor:016x} is about to lead; try again")
 
     def begin(self, server: int, now_ns: int) -> None:
-        """Hand over to ``server``. INVALID when it is no voter."""
+        """Start a transfer to ``server``. INVALID if it is not a voter."""
         if server not in self._membership.current.voters:
-            raise TideError(Code.INVALID, f"{server:016x} is no voter, so it cannot lead")
+            raise TideError(Code.INVALID, f"{server:016x} is not a voter, so it cannot lead")
         self.successor = server
         self.until_ns = now_ns + 2 * self._timing.election_min_ns
         self.proceed()
 
     def tick(self, now_ns: int) -> None:
-        """Give up a transfer that takes too long."""
+        """Abandon a transfer that has timed out."""
         if self.successor and now_ns >= self.until_ns:
             self.successor = 0
 
     def proceed(self) -> None:
-        """Let the successor stand for election as soon as it has the whole log."""
+        """Trigger the successor's election as soon as it has the whole log."""
         successor = self.successor
         if successor and successor not in self._membership.voters:
             self.successor = 0
@@ -64,11 +64,11 @@ class Transfer:
             self.send_timeout_now(successor)
 
     def send_timeout_now(self, server: int) -> None:
-        """Let ``server`` stand for election at once."""
+        """Make ``server`` start an election immediately."""
         self.sent_timeout_now = True
         self._outbox.send_early(server, TimeoutNow(self._term))
 
     def most_up_to_date(self) -> int:
-        """The other voter that has most of the log; 0: there is none."""
+        """Return the other voter with the highest match index; 0: there is none."""
         others = [one for one in self._membership.current.voters if one in self._followers]
         return max(others, key=lambda one: self._followers[one].match_index, default=0)

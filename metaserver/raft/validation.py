@@ -1,4 +1,5 @@
-"""Refuse a message that cannot be right, in words, before it changes anything. Pure."""
+"""Validation of Raft messages: an impossible message is refused before it changes anything.
+Pure."""
 
 from collections.abc import Sequence
 
@@ -20,7 +21,7 @@ from .log import RaftLog
 
 
 def check_envelope(envelope: Envelope, server: int) -> None:
-    """Whether it is for ``server``, and its term one that can be. INVALID, MALFORMED."""
+    """Check that a message is addressed to ``server`` and is well formed. INVALID, MALFORMED."""
     sender, receiver, message, records = envelope
     if receiver != server:
         raise _invalid(f"a message for {receiver:016x} came to {server:016x}")
@@ -42,7 +43,7 @@ def check_envelope(envelope: Envelope, server: int) -> None:
 
 def _check_append(sender: int, message: Append, records: Sequence[Record]) -> None:
     if message.count != len(records):
-        raise _malformed(f"{sender:016x} sent {len(records)} records and says {message.count}")
+        raise _malformed(f"{sender:016x} sent {len(records)} records but announced {message.count}")
     if min(message.previous_index, message.previous_term, message.commit_index) < 0:
         raise _malformed(f"{sender:016x} sent an Append with a negative number")
     if (message.previous_index == 0) != (message.previous_term == 0):
@@ -57,12 +58,12 @@ def _check_append(sender: int, message: Append, records: Sequence[Record]) -> No
             raise _malformed(f"{sender:016x} sent record {record.index} in place of {index}")
         if record.term < term:
             raise _malformed(
-                f"{sender:016x} sent record {index} of term {record.term} behind one of {term}"
+                f"{sender:016x} sent record {index} of term {record.term} after one of term {term}"
             )
         term = record.term
     if term > message.term:
         raise _malformed(
-            f"{sender:016x} sent record {index} of term {term} while it is {message.term}"
+            f"{sender:016x} sent record {index} of term {term} while in term {message.term}"
         )
     if records and records[0].term == 0:
         raise _malformed(f"{sender:016x} sent record {records[0].index} of term 0")
@@ -75,7 +76,7 @@ def _check_numbers(sender: int, message: RaftMessage) -> None:
             numbers = (last_index, last_term)
             if last_term >= term:
                 raise _malformed(
-                    f"{sender:016x} stands for term {term} with records of {last_term}"
+                    f"{sender:016x} stands for term {term} with records of term {last_term}"
                 )
         case AppendReply():
             numbers = (message.index, message.hint_index, message.hint_term)
@@ -96,29 +97,31 @@ def configurations_in(sender: int, records: Sequence[Record]) -> list[tuple[int,
         if record.kind == Kind.MEMBERS:
             configuration = decode(Configuration, record.body)
             if not configuration.voters:
-                raise _malformed(f"{sender:016x} sent record {record.index}: a group of nobody")
+                raise _malformed(
+                    f"{sender:016x} sent record {record.index}: a group without voters"
+                )
             found.append((record.index, configuration))
     return found
 
 
 def check_follows(envelope: Envelope, log: RaftLog, leader: int) -> None:
-    """Whether an Append or Heartbeat can be from the leader of its term. ``leader``: the known one,
-    or 0. INVALID."""
+    """Check that an Append or Heartbeat can be from the leader of its term. ``leader``: the known
+    leader, or 0. INVALID."""
     sender, _, message, records = envelope
     if leader and sender != leader:
-        raise _invalid(f"{sender:016x} claims term {message.term}, in which another one leads")
+        raise _invalid(f"{sender:016x} claims term {message.term}, which has another leader")
     if isinstance(message, Heartbeat):
         if message.commit_index > log.last_index:
             raise _invalid(
-                f"{sender:016x} knows this member to have record {message.commit_index}, and "
-                f"{log.last_index} is its last: it has lost what it promised; replace it"
+                f"{sender:016x} expects this member to have record {message.commit_index}, but "
+                f"its log ends at {log.last_index}: it has lost acknowledged records; replace it"
             )
         return
     assert isinstance(message, Append)
     index, term, rest = message.previous_index, message.previous_term, iter(records)
     while index <= log.commit_index:
         if log.terms.at(index) not in (None, term):
-            raise _invalid(f"{sender:016x} would replace record {index}, a committed one")
+            raise _invalid(f"{sender:016x} would replace the committed record {index}")
         following = next(rest, None)
         if following is None:
             break
@@ -126,15 +129,15 @@ def check_follows(envelope: Envelope, log: RaftLog, leader: int) -> None:
 
 
 def check_reply(envelope: Envelope, last_index: int, last_round: int) -> None:
-    """Whether a reply of this term can answer something that this leader has sent. INVALID."""
+    """Check that a reply of this term can answer a message that this leader has sent. INVALID."""
     sender, _, message, _ = envelope
     if isinstance(message, AppendReply) and message.accepted and message.index > last_index:
         raise _invalid(
-            f"{sender:016x} confirms record {message.index}, and {last_index} is the last one"
+            f"{sender:016x} confirms record {message.index}, but the last record is {last_index}"
         )
     if isinstance(message, HeartbeatReply) and message.round > last_round:
         raise _invalid(
-            f"{sender:016x} answers round {message.round}, and {last_round} is the last one"
+            f"{sender:016x} answers round {message.round}, but the last round is {last_round}"
         )
 
 

@@ -1,7 +1,7 @@
-"""Whether an inode lies below a directory, by a walk from the inode towards the root. Pure.
+"""Decides whether an inode is below a directory, by walking from the inode towards the root. Pure.
 
-Directories know their parents. Other inodes need back references. All work is bounded, so the
-answer can be UNDECIDED.
+Directories store their parents. Other inodes need back references. All work is bounded, so the
+result can be UNDECIDED.
 """
 
 from collections.abc import Callable, Iterator
@@ -16,17 +16,17 @@ from .tables.inode import Inode
 DEPTH_MAX = 2_048
 """The most levels that a path of PATH_MAX bytes can have."""
 LINKED_DIRECTORIES_MAX = 16
-"""Of an inode with hard links in more directories, the others are not examined."""
+"""The number of directories that are examined for an inode with hard links."""
 STEPS_MAX = 5_000
-"""Directories and links that one ``Ancestry`` reads."""
+"""The maximum number of directories and links that one ``Ancestry`` reads."""
 
 
 class Reach(Enum):
-    """How an inode can be reached from a directory."""
+    """Whether an inode can be reached from a directory."""
 
     REACHED = auto()
     OUTSIDE = auto()
-    """Not at all, or only through a directory that may not be searched."""
+    """Unreachable, or reachable only through a directory without search permission."""
     UNDECIDED = auto()
 
 
@@ -51,8 +51,8 @@ class Ancestry:
         self._known: dict[int, Reach] = {}
 
     def of(self, inode: Inode, likely_directory: int = 0) -> Reach:
-        """The best result among the links of an inode. A link in ``likely_directory`` is examined
-        first."""
+        """Return the best result among the links of an inode. A link in ``likely_directory`` is
+        examined first."""
         if self._is_top(inode):
             return Reach.REACHED
         if inode.kind is Kind.DIRECTORY:
@@ -71,7 +71,7 @@ class Ancestry:
         return best
 
     def inside(self, directory: int) -> Reach:
-        """The result for the names in a directory."""
+        """Return the result for the entries of a directory."""
         walked: list[Inode] = []
         while (reach := self._known.get(directory)) is None:
             if len(walked) == DEPTH_MAX or self.steps >= STEPS_MAX:
@@ -96,7 +96,7 @@ class Ancestry:
         return inode.number == (self._top or inode.parent)
 
     def _directories_of(self, inode: int, likely: int) -> Iterator[int]:
-        """Each step skips all further links in the same directory."""
+        """Yield the directories that link to an inode, skipping further links in each directory."""
         if likely and self._next_directory(inode, likely - 1) == likely:
             yield likely
         directory = 0

@@ -1,4 +1,4 @@
-"""Records of an administrator's decisions: the replica count, and maintenance windows."""
+"""Records of cluster-wide settings: the replica count, and maintenance windows."""
 
 from ...fs.codec import pack, unpack
 from . import keys
@@ -11,7 +11,7 @@ def is_replica_count_chosen(kv: KeyValue) -> bool:
 
 
 def mark_replica_count_chosen(kv: KeyValue) -> None:
-    """An administrator has set ``Totals.replicas``."""
+    """Record that an administrator has set ``Totals.replicas``."""
     kv.put(keys.REPLICA_COUNT_CHOSEN, b"")
 
 

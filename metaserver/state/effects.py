@@ -1,4 +1,4 @@
-"""What an operation is given beside its request, and the effects that it has outside the state."""
+"""The context that an operation receives, and the effects that it has outside the state."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias
@@ -10,7 +10,7 @@ DROPPED_AT_ONCE = 10_000
 
 
 class ChunksDropped(NamedTuple):
-    """These chunks belong to no file any more: their replicas are garbage."""
+    """No file references these chunks: their replicas are garbage."""
 
     handles: list[int]
 
@@ -22,7 +22,7 @@ class ChunksDropped(NamedTuple):
 
 
 class GrownOverCut(NamedTuple):
-    """A file has grown over the cut of this chunk."""
+    """A file has grown past the pending truncation of this chunk."""
 
     handle: int
 
@@ -47,18 +47,18 @@ class SessionEnded(NamedTuple):
 
 
 class LocksGranted(NamedTuple):
-    """Locks that this session waited for were granted: (ticket, token) of each."""
+    """Waiting locks of this session were granted: (ticket, token) of each."""
 
     session: int
     grants: list[tuple[int, int]]
 
 
 class AccessChanged(NamedTuple):
-    """Some machine may do other things than before."""
+    """The access rights of some machine have changed."""
 
 
 class ChunkserversChanged(NamedTuple):
-    """Chunkservers are to be emptied, or are gone for good."""
+    """Chunkservers are to be drained, or were removed permanently."""
 
 
 Effect: TypeAlias = (
@@ -81,17 +81,17 @@ class Applied(NamedTuple):
 
 
 class Context(NamedTuple):
-    """What the inner half of an operation is given: index and time of the log entry, and a list for
-    its effects."""
+    """The argument of an operation's perform phase: the index and time of the log entry, and a list
+    for effects."""
 
     log_index: int
     time_ns: int
-    """The time of day, for the times of files."""
+    """The wall-clock time, for file timestamps."""
     effects: list[Effect]
-    """Operations append theirs."""
+    """Operations append their effects to this list."""
     inode: int = 0
-    """The number for a new inode, if a client has given it out already; 0: the next one."""
+    """The number for a new inode, if a client has already assigned it; 0: the next free number."""
     cluster_ns: int = 0
-    """The cluster's time, for what expires."""
+    """The cluster time, for expiry."""
     wall_ns: int = 0
-    """The cluster's time of day. In a batch, ``time_ns`` is the client's."""
+    """The cluster's wall-clock time. In a batch, ``time_ns`` is the client's."""

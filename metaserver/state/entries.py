@@ -1,4 +1,4 @@
-"""Entries of the replicated log, and the changes that only the leader proposes."""
+"""Entries of the operation log, and the changes that only the leader proposes."""
 
 import msgspec
 
@@ -11,13 +11,13 @@ from ...fs.messages.raft import Configuration
 
 
 class Entry(Message):
-    """One entry of the log: a request, and what the leader decided about it.
+    """One log entry: a request, with the position and time that the leader has assigned.
 
-    ``index`` counts up by one from 1. ``time_ns`` is the cluster's time, which never goes back from
-    one entry to the next, ``wall_ns`` the time of day (both since 1970; 0: they are one).
+    ``index`` counts up from 1. ``time_ns`` is the cluster time, which never decreases from one
+    entry to the next, and ``wall_ns`` the wall-clock time (both since 1970; 0: the two are equal).
     ``method`` and ``fields`` are a Change of ``fs/messages/meta`` or one of the requests below;
-    ``payload`` the bytes that came with it. A client's change carries the (session, slot, sequence)
-    of its frame; the leader's own have session 0.
+    ``payload`` is the request's payload. A client's change carries the (session, slot, sequence) of
+    its frame; the leader's own changes have session 0.
     """
 
     index: int
@@ -32,13 +32,13 @@ class Entry(Message):
     wall_ns: int = 0
 
     def packed(self) -> bytes:
-        """The entry as the log has it. A release without ``wall_ns`` reads only entries without
-        it."""
+        """Encode the entry for the log. A release that lacks ``wall_ns`` can read only entries
+        without that field."""
         return pack(as_sent(self))
 
 
 class HandlesReserved(Message):
-    """The leader that asked may give out the handles ``first`` to ``first + count - 1``."""
+    """The requesting leader may issue the handles ``first`` to ``first + count - 1``."""
 
     first: int
     count: int
@@ -46,9 +46,9 @@ class HandlesReserved(Message):
 
 @method(0x0300)
 class FormatCluster(Request[Done]):
-    """The first change of a cluster: its id, its default number of copies, its root.
+    """The first change of a cluster: sets its id, its default replica count and its root.
 
-    EXISTS when the cluster has another id already; a repetition changes nothing.
+    EXISTS if the cluster already has another id; a repetition changes nothing.
     """
 
     cluster: str
@@ -60,13 +60,14 @@ class FormatCluster(Request[Done]):
 
 @method(0x0301)
 class Noop(Request[Done]):
-    """A new leader's first entry: it commits what earlier terms left (Raft thesis 3.6.2)."""
+    """A new leader's first entry, which commits the entries of earlier terms (Raft thesis
+    3.6.2)."""
 
 
 @method(0x0302)
 class StartSession(Request[SessionOpened]):
-    """Begin a session, whose id is this entry's index. If one with this nonce lives, it is the
-    answer."""
+    """Start a session, whose id is this entry's index. If a session with this nonce exists, the
+    reply names that session."""
 
     nonce: bytes
     host: str
@@ -76,7 +77,7 @@ class StartSession(Request[SessionOpened]):
 
 @method(0x0303)
 class EndSession(Request[Done]):
-    """Delete a session and its slots. Nothing happens when it has ended already."""
+    """Delete a session and its slots. No effect if the session has already ended."""
 
     session: int
     expired: bool
@@ -84,26 +85,27 @@ class EndSession(Request[Done]):
 
 @method(0x0304)
 class Reap(Request[Done]):
-    """Delete orphans that no session has open, with their contents. Other inodes are left alone."""
+    """Delete orphans that no session has open, with their contents. Other inodes are ignored."""
 
     inodes: list[int]
 
 
 @method(0x0305)
 class ReserveHandles(Request[HandlesReserved]):
-    """Raise the mark below which chunk handles may be in use."""
+    """Raise the high-water mark of chunk handles."""
 
     count: int
 
 
 @method(0x0306)
 class GrantChunk(Request[Done]):
-    """Every reachable replica took ``version``, and removed its bytes from ``cut`` on (-1: none).
+    """Record that every reachable replica has adopted ``version`` and was truncated to ``cut``
+    bytes (-1: not truncated).
 
-    The chunk's pending cut is cleared only if this carried it out. A truncation that was logged
-    meanwhile leaves a lower cut, and the leader must grant once more before it answers with a
-    layout (see ``State.chunk`` after this was applied). NO_CHUNK when the chunk is gone,
-    STALE_VERSION when its version is as high already.
+    The chunk's pending truncation is cleared only if this grant has applied it. A truncation that
+    was logged meanwhile leaves a lower offset pending, and the leader must grant again before it
+    replies with a layout (see ``State.chunk`` after this was applied). NO_CHUNK if the chunk was
+    deleted, STALE_VERSION if it already has this version or a higher one.
     """
 
     handle: int
@@ -123,18 +125,18 @@ class AdmitServer(Request[Done]):
 
 @method(0x0308)
 class SetMembers(Request[Done]):
-    """The group has a new configuration: a record of Kind.MEMBERS, as the state sees it."""
+    """Store a new Raft configuration: the state machine's form of a record of Kind.MEMBERS."""
 
     configuration: Configuration
 
 
 @method(0x0309)
 class CutTail(Request[Done]):
-    """Remove the bytes in a chunk behind the end of its file, which no client committed.
+    """Remove a chunk's bytes past the end of its file, which no client has committed.
 
-    As for a truncation, a cut is noted at the present size of the file. The next grant carries it
-    out, and a client that wrote there before must write again. Nothing happens to a chunk that is
-    gone, or that the file fills.
+    A pending truncation is recorded at the current size of the file. The next grant applies it, and
+    a client that had written past that size must write again. No effect on a chunk that was
+    deleted, or that the file fills.
     """
 
     handle: int
@@ -142,11 +144,11 @@ class CutTail(Request[Done]):
 
 @method(0x030A)
 class DoubtChunks(Request[Done]):
-    """Mark chunks suspect whose files a lost session held exclusively. Its writes may have arrived
-    in part, or still be on their way.
+    """Mark chunks as in doubt, because a lost session held write leases on their files. Its writes
+    may have arrived in part, or may still be in flight.
 
-    Each of them gets a new grant, which shuts late writes out, before a client reads or writes it,
-    and caches of their files become invalid. Chunks that are gone are ignored.
+    Each chunk gets a new grant, which fences late writes, before a client reads or writes it, and
+    caches of the files become invalid. Deleted chunks are ignored.
     """
 
     handles: list[int]
@@ -154,9 +156,9 @@ class DoubtChunks(Request[Done]):
 
 @method(0x030B)
 class RaiseVersion(Request[Done]):
-    """All members know the rules of this version. Later entries are applied by them.
+    """Raise the cluster version to one that all members support. Its rules apply to later entries.
 
-    ``lease_ms``: the lease that this leader gives to sessions, see ``SetSessionLease``.
+    ``lease_ms``: the session lease that this leader grants; see ``SetSessionLease``.
     """
 
     version: int
@@ -165,16 +167,16 @@ class RaiseVersion(Request[Done]):
 
 @method(0x030C)
 class SetSessionLease(Request[Done]):
-    """The longest lease that any session has from any leader. So a new leader with another
-    configuration knows how long sessions that have not returned yet may trust theirs."""
+    """Record the longest session lease that any leader has granted. A new leader with a different
+    configuration learns from it how long sessions that have not reconnected remain valid."""
 
     lease_ms: int
 
 
 @method(0x030D)
 class SecureCluster(Request[Done]):
-    """The cluster has an authority, whose certificate and key are in PEM. Nothing happens when it
-    has one already."""
+    """Store the certificate and key of the cluster's authority, in PEM. No effect if the cluster
+    already has an authority."""
 
     certificate: bytes
     key: bytes
@@ -182,7 +184,7 @@ class SecureCluster(Request[Done]):
 
 @method(0x030E)
 class UseToken(Request[Access]):
-    """A machine has shown the secret with this SHA-256. ACCESS_DENIED: none has it, or no more."""
+    """Redeem the token with this SHA-256. ACCESS_DENIED if no such token is valid."""
 
     token: bytes
 
@@ -198,8 +200,8 @@ class RecordKey(Request[Done]):
 
 @method(0x036D)
 class BeginReplacement(Request[Done]):
-    """Enter PINNING with exactly these keys. Unused tokens are revoked, and machines lose their
-    metaservers that are not among ``members``."""
+    """Enter PINNING with exactly these keys. Unused tokens are revoked, and metaservers that are
+    not among ``members`` are removed from the access records."""
 
     records: list[KeyRecord]
     members: list[int]
@@ -209,7 +211,7 @@ class BeginReplacement(Request[Done]):
 @method(0x036E)
 class AdvanceReplacement(Request[Done]):
     """Enter the phase after ``completed``. After PINNING the other fields are the new authority,
-    and the old one's signature of it."""
+    and its signature by the old authority."""
 
     completed: Phase
     certificate: bytes
@@ -219,13 +221,13 @@ class AdvanceReplacement(Request[Done]):
 
 @method(0x036F)
 class ForceReplacement(Request[Done]):
-    """The replacement in progress waits only for a majority of the metaservers."""
+    """Make the replacement in progress wait only for a majority of the metaservers."""
 
 
 @method(0x030F)
 class CopyOnWrite(Request[Done]):
-    """A file gets a ``copy`` of a chunk that snapshots have, with its first ``length`` bytes, so
-    that it can be written. LAYOUT_CHANGED when the file does not have the chunk any more."""
+    """Replace a chunk that a file shares with snapshots by a writable ``copy`` of its first
+    ``length`` bytes. LAYOUT_CHANGED if the chunk has left the file."""
 
     handle: int
     copy: int
@@ -234,7 +236,7 @@ class CopyOnWrite(Request[Done]):
 
 
 class RecordChange(Message):
-    """A record of the state that is to be ``after``, if it is ``before``. None: there is none."""
+    """A conditional update of a record from ``before`` to ``after``. None: the record is absent."""
 
     key: bytes
     before: bytes | None
@@ -245,7 +247,7 @@ class RecordChange(Message):
 class CorrectRecords(Change[Done]):
     """Correct records that a check has found wrong (``check/``).
 
-    STALE_VERSION, and nothing is changed, when one of them is not as it was when it was checked.
+    STALE_VERSION, and no effect, if one of the records has changed since the check.
     """
 
     changes: list[RecordChange]
@@ -253,10 +255,10 @@ class CorrectRecords(Change[Done]):
 
 @method(0x0311)
 class Reconnect(Change[Done]):
-    """Give an inode that cannot be reached a name in `lost+found`, in the root of its volume.
+    """Link an unreachable inode into `lost+found`, in the root of its volume.
 
-    ``directory`` and ``name``: the name that it has, in a ring of directories; 0: none.
-    ``record``: the inode as it was when it was checked (STALE_VERSION).
+    ``directory`` and ``name``: its current entry, in a cycle of directories; 0: none. ``record``:
+    the inode as it was checked (STALE_VERSION if it has changed).
     """
 
     inode: int
@@ -266,7 +268,7 @@ class Reconnect(Change[Done]):
 
 
 class UsageChange(Message):
-    """What is missing in the counted usage of a volume."""
+    """The amounts to add to the usage counters of a volume."""
 
     volume: int
     inodes: int
@@ -275,10 +277,10 @@ class UsageChange(Message):
 
 @method(0x0312)
 class CorrectCounts(Change[Done]):
-    """Add what is missing in the totals.
+    """Add corrections to the totals.
 
-    It must happen once. So only a leader proposes it that has counted everything in this term, and
-    corrects nothing else meanwhile.
+    This change is not idempotent. So a leader proposes it only if it has counted everything in its
+    current term, and makes no other correction meanwhile.
     """
 
     inodes: int
@@ -292,10 +294,10 @@ class CorrectCounts(Change[Done]):
 
 @method(0x0332)
 class CorrectUsage(Change[Done]):
-    """Add what is missing in the size of a directory or, without one (0), in the usage of an owner:
-    volume, kind and id. The amounts are in decimal, as they may exceed 64 bits.
+    """Add a correction to the size of a directory or, if ``directory`` is 0, to the usage of an
+    owner (volume, kind and id). The amounts are decimal strings, as they may exceed 64 bits.
 
-    It must happen once, like ``CorrectCounts``.
+    Like ``CorrectCounts``, this change is not idempotent.
     """
 
     directory: int
@@ -305,7 +307,7 @@ class CorrectUsage(Change[Done]):
 
 @method(0x0313)
 class RaiseNumbers(Change[Done]):
-    """The next inode and the next chunk get at least these numbers."""
+    """Raise the next inode number and the next chunk handle to at least these values."""
 
     next_inode: int
     next_handle: int
@@ -313,14 +315,14 @@ class RaiseNumbers(Change[Done]):
 
 @method(0x0318)
 class EmptyBin(Request[Done]):
-    """Delete what is in a bin of the trash. Nothing happens when that was done."""
+    """Purge an hourly trash directory of cluster version 2. No effect if it is already purged."""
 
     epoch: int
 
 
 @method(0x0319)
 class PurgeHour(Request[Done]):
-    """Delete an hour of a volume's trash. Nothing happens when it is gone."""
+    """Purge an hourly directory of a volume's trash. No effect if it is already purged."""
 
     volume: int
     hour: int
@@ -328,7 +330,7 @@ class PurgeHour(Request[Done]):
 
 @method(0x0330)
 class Migrate(Request[Done]):
-    """Continue the migration to cluster version 3. Nothing happens when it is complete."""
+    """Continue the migration to cluster version 3. No effect if it is complete."""
 
 
 @method(0x0331)
@@ -338,7 +340,7 @@ class PropagateSizes(Request[Done]):
 
 @method(0x0328)
 class DrainServers(Request[Done]):
-    """All replicas of these chunkservers are to be moved to others, or need not be."""
+    """Start or stop draining these chunkservers, which moves all their replicas to others."""
 
     servers: list[int]
     draining: bool
@@ -346,14 +348,14 @@ class DrainServers(Request[Done]):
 
 @method(0x0329)
 class ForgetServers(Request[Done]):
-    """These chunkservers are gone for good. One that comes back is admitted as a new one."""
+    """Remove these chunkservers permanently. A server that returns is admitted as a new one."""
 
     servers: list[int]
 
 
 @method(0x0358)
 class ChooseReplicaCount(Request[Done]):
-    """An administrator sets the replica count of the volumes that have none of their own."""
+    """Set the replica count of the volumes that have none of their own."""
 
     replicas: int
 
@@ -367,19 +369,19 @@ class SetWindows(Request[Done]):
 
 @method(0x0340)
 class ReleaseBudgets(Request[Done]):
-    """A session has answered the recall of its budgets."""
+    """Release the budgets of a session that has answered their recall."""
 
     session: int
 
 
 @method(0x0360)
 class NoteBackup(Request[Done]):
-    """The last backup was made at the time of this entry."""
+    """Record the time of this entry as the time of the last backup."""
 
 
 @method(0x0361)
 class EndHold(Request[Done]):
-    """The replicas that the last recovery has held may be deleted."""
+    """Allow the deletion of the replicas that the last recovery has put on hold."""
 
 
 INTERNAL_METHODS = frozenset(

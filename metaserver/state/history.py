@@ -1,15 +1,15 @@
-"""What snapshots need: records as they were before they were changed.
+"""Preserves the earlier versions of records that snapshots need.
 
-A snapshot costs nothing when it is made. Later the first change of a record preserves its previous
+Creating a snapshot copies nothing. The first later change of a record preserves its previous
 version, as copy-on-write does with blocks (Hitz, Lau and Malcolm 1994, section 5.1, for WAFL).
 
 A version is stored under its *holder*, the newest snapshot that needs it. Every snapshot needs all
-inodes, names and attributes: they say what it contains. Once the cluster is migrated to version 3,
-chunks and inline data are needed only by snapshots that reach their file (``snapshots/reach.py``),
-and without a holder nothing is preserved.
+inodes, names and attributes, because they determine its contents. Once the cluster is migrated to
+version 3, chunks and inline data are needed only by snapshots that reach their file
+(``snapshots/reach.py``), and without a holder nothing is preserved.
 
-When a snapshot is removed, each of its versions passes to the next older holder or is deleted, a
-bounded number with each entry of the log.
+When a snapshot is removed, each of its versions passes to the next older holder or is deleted. Each
+log entry processes a bounded number of versions.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _DECIDE_REACH = frozenset({keys.SPANS[0], keys.BACK_REFERENCE[0]})
 _KEPT = (
     _DATA | _DECIDE_REACH | {key[0] for key in (keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR)}
 )
-"""The tables that have files and their names."""
+"""The tables that snapshots preserve: those of files and their names."""
 _BEHIND_ALL = b"\xff"
 _NUMBERED_BYTES = len(keys.numbered(keys.LISTING, 0))
 
@@ -59,13 +59,15 @@ class History:
         self._snapshots_changed()
 
     def _snapshots_changed(self) -> None:
-        """Without snapshots a change costs nothing more."""
+        """Bypass the preservation while there are no snapshots, so that changes have no
+        overhead."""
         self.put = self._put if self.list.living else self._kv.put
         self.delete = self._delete if self.list.living else self._kv.delete
         self.reach.forget()
 
     def end_entry(self) -> None:
-        """Write the buffered counters. The entry may have changed records past the history."""
+        """Flush the buffered counters, and clear the cache: the entry may have bypassed this
+        class."""
         self.space.counters.flush()
         self.reach.forget()
 
@@ -73,36 +75,37 @@ class History:
 
     @property
     def epochs(self) -> Sequence[int]:
-        """Those under which versions may be stored, also of removed snapshots, in order."""
+        """The sorted epochs under which versions may be stored, including removed snapshots."""
         return self.list.epochs
 
     @property
     def snapshots(self) -> Sequence[SnapshotRecord]:
-        """All living ones, the oldest first. ``list`` finds single ones without visiting all."""
+        """All live snapshots, the oldest first. ``list`` finds one without visiting all."""
         return [*map(self.list.at, self.list.living)]
 
     @property
     def directories(self) -> Collection[int]:
-        """Those that have snapshots."""
+        """The directories that have snapshots."""
         return self.list.directories
 
     @property
     def floor(self) -> int:
-        """Chunks that were written at this version or an older one are not written any more."""
+        """The write floor: chunks are not written at this version or an older one."""
         return self.list.floor
 
     def begin(self, record: SnapshotRecord) -> None:
-        """Preserve from now on what is changed."""
+        """Add a snapshot, for which later changes preserve the earlier versions."""
         self.list.add(record)
         self._snapshots_changed()
 
     def end(self, record: SnapshotRecord) -> None:
-        """A snapshot is removed; ``sweep`` does the rest."""
+        """Remove a snapshot; ``sweep`` deletes its versions."""
         self.list.mark_removed(record)
         self._snapshots_changed()
 
     def end_all(self, volume: int) -> None:
-        """Remove the snapshots of a volume. ``sweep`` removes those that are too many for now."""
+        """Remove the snapshots of a volume. ``sweep`` removes those beyond the limit for one
+        entry."""
         for epoch in self.list.of_volume(volume)[-SNAPSHOTS_MAX:]:
             self.end(self.list.at(epoch))
         key = keys.numbered(keys.ENDING_SNAPSHOTS, volume)
@@ -116,13 +119,12 @@ class History:
 
     @property
     def has_work(self) -> bool:
-        """Whether there is anything for ``sweep``."""
+        """Whether ``sweep`` has work to do."""
         return bool(self.list.removed) or self.versions.is_indexing
 
     def sweep(self, most: int) -> list[int]:
         """Process up to ``most`` versions: index those from before the migration, and pass on or
-        delete those of removed snapshots. The answer has the chunks that no snapshot has any more.
-        """
+        delete those of removed snapshots. Return the chunks that have left their last snapshot."""
         is_migrated = self._totals.migrated_index > 0
         left = min(most, VERSIONS_AT_ONCE) if is_migrated else most
         if self.list.removed and (volume := self._ending_volume()):
@@ -168,7 +170,7 @@ class History:
             newest = self.list.living[-1]
             absent = Version(key, newest, None)
             if newest == self.epochs[-1] and self.versions.at(key, newest) == absent:
-                self._drop(absent)  # what came and went between two snapshots takes no space
+                self._drop(absent)  # a record created and deleted between snapshots takes no space
         return self._kv.delete(key)
 
     def _keep(self, key: bytes) -> None:
@@ -200,25 +202,25 @@ class History:
             self.reach.forget()
 
     def is_shared(self, key: bytes) -> bool:
-        """Whether a snapshot reads the present record of the chunk map with this key."""
+        """Whether a snapshot reads the current record of the chunk map with this key."""
         holder = self.reach.holder(key, keys.NUMBER_MAX)
         return holder != 0 and self.versions.first(key, holder) is None
 
     def kept_for(
         self, epoch: int, prefix: bytes, after: bytes
     ) -> Iterator[tuple[bytes, int, bytes | None]]:
-        """The records behind ``after`` that were changed between a snapshot and the next one: key,
-        ``epoch``, and what it was; None: there was none. Not for chunk maps and inline data."""
+        """Yield the records after the key ``after`` that changed between a snapshot and the next:
+        key, ``epoch``, and the earlier value (None: absent). Not for chunk maps and inline data."""
         return self.versions.of_epoch(epoch, prefix, after)
 
     # --- chunks
 
     def is_pinned(self, handle: int) -> bool:
-        """Whether a snapshot has a chunk that its file does not have any more."""
+        """Whether a snapshot contains a chunk that has left its file."""
         return bool(self.epochs) and self._kv.get(keys.numbered(keys.PINNED, handle)) is not None
 
     def pinned(self) -> Iterator[tuple[int, int]]:
-        """Each such chunk, and the number of versions that name it."""
+        """Yield each pinned chunk, and the number of versions that reference it."""
         for key, packed in self._kv.scan(keys.PINNED):
             yield keys.last_number(key), unpack(packed)
 
@@ -271,7 +273,8 @@ class Past:
             last = key
 
     def _stop(self, prefix: bytes) -> bytes:
-        """Cookies only rise, so a listing can ignore all names that were added later."""
+        """Return the key at which a scan ends. Cookies only increase, so a listing can skip all
+        names that were added after the snapshot."""
         if prefix[:1] == keys.LISTING and len(prefix) == _NUMBERED_BYTES:
             directory = self._history.reach.inode_at(keys.first_number(prefix), self._epoch)
             if directory is not None:
@@ -279,7 +282,7 @@ class Past:
         return _BEHIND_ALL
 
     def put(self, key: bytes, value: bytes) -> None:
-        raise AssertionError("a snapshot is not changed")
+        raise AssertionError("a snapshot is read-only")
 
     def delete(self, key: bytes) -> bool:
-        raise AssertionError("a snapshot is not changed")
+        raise AssertionError("a snapshot is read-only")

@@ -1,4 +1,4 @@
-"""The names of the hours in the trash. Pure, and defined for every time."""
+"""The names of the hourly directories in the trash. Pure, and defined for every time."""
 
 HOUR_NS = 3_600 * 10**9
 _MARCH_0_TO_1970 = 719_468
@@ -12,10 +12,10 @@ def hour_name(wall_ns: int) -> bytes:
 
 
 def _date(days: int) -> tuple[int, int, int]:
-    """Year, month and day, so many days after 1970 began. The year is counted from March on, so
-    that the 29th of February is the last day of one."""
+    """Return year, month and day for a number of days since 1970. The calculation starts each year
+    in March, so that the 29th of February is the last day of a year."""
     days += _MARCH_0_TO_1970
-    era, day_of_era = divmod(days, 146_097)  # of 400 years
+    era, day_of_era = divmod(days, 146_097)  # an era has 400 years
     year = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
     day_of_year = day_of_era - (365 * year + year // 4 - year // 100)
     month = (5 * day_of_year + 2) // 153

@@ -8,10 +8,10 @@
 | ``l`` directory, cookie    | (inode, name)                              |
 | ``x`` inode, name          | the value of an extended attribute, raw    |
 | ``b`` inode                | inline bytes, or a symlink's target, raw   |
-| ``m`` inode, place         | chunk handle; place: see ``chunk_map.py``  |
+| ``m`` inode, slot          | chunk handle; slot: see ``chunk_map.py``   |
 | ``M`` inode                | spans: see ``chunk_map.py``                |
-| ``D`` inode, place         | place: what is cut off ends before it      |
-| ``t`` inode, chunk index   | handle that a truncation took away there   |
+| ``D`` inode, slot          | the end of a range of detached slots       |
+| ``t`` inode, chunk index   | the handle that a truncation removed       |
 | ``c`` chunk handle         | ChunkRecord                                |
 | ``o`` inode                | an orphan; 1: it may get a name            |
 | ``y`` inode                | nothing: it is in the trash                |
@@ -19,19 +19,19 @@
 | ``n`` nonce                | session                                    |
 | ``r`` session, slot        | SlotRecord                                 |
 | ``v`` server               | (role, host, addresses)                    |
-| ``z`` server               | nothing: this chunkserver is to be emptied |
+| ``z`` server               | nothing: this chunkserver is being drained |
 | ``g``                      | Configuration of the group of metaservers  |
-| ``e`` modification log     | ModificationLog, but for its number        |
+| ``e`` write-back log       | ModificationLog, without its number        |
 | ``V`` inode                | VolumeRecord of the volume with that root  |
 | ``C``                      | certificate and key of the authority       |
 | ``A`` access               | Access                                     |
 | ``E`` epoch                | SnapshotRecord: see ``history.py``         |
 | ``Y`` inode                | (hourly, daily): the schedule of snapshots |
 | ``G`` epoch                | Bin: see ``trash_bins.py``                 |
-| ``J`` epoch, key           | a record in a bin of the trash             |
+| ``J`` epoch, key           | a record in a Bin                          |
 | ``f`` volume               | InTrash: see ``trash.py``                  |
-| ``O`` epoch, key           | what the record was; empty: there was none |
-| ``p`` chunk handle         | how often snapshots have kept that chunk   |
+| ``O`` epoch, key           | preserved version; empty: record absent    |
+| ``p`` chunk handle         | the number of versions that pin the chunk  |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
 
 From cluster version 3 on:
@@ -42,7 +42,7 @@ From cluster version 3 on:
 | 0x81 directory                  | TreeSize and its reported part: ``tree_sizes.py``   |
 | 0x82 directory                  | nothing: its size is not reported to its parent yet |
 | 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
-| 0x88 volume, kind, id           | (most bytes, most inodes): see ``quotas.py``        |
+| 0x88 volume, kind, id           | (byte limit, inode limit): see ``quotas.py``        |
 | 0x89 session                    | its budgets: see ``budgets.py``                     |
 | 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
 | 0x98 key, 0, epoch              | 1, or empty: see ``snapshots/preserved.py``         |
@@ -53,12 +53,12 @@ From cluster version 3 on:
 | 0xa4                            | nothing: an administrator has set the replica count |
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
-| 0xa9                            | the time of day of the last backup, in nanoseconds  |
+| 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
 | 0xae                            | Rotation: see ``key_records.py``                    |
 | 0xaf role, number               | KeyRecord                                           |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
-The longest key is a name of 255 bytes with 19 others; LMDB takes 511.
+The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
 """
 
 from collections.abc import Callable
@@ -102,7 +102,7 @@ LOCK_COUNT = b"q"
 LOST = b"a"
 HELD_COUNT = b"j"
 
-# The letters are used up, or are prefixes of a client's own records.
+# All letters are taken, by the keys above or by a client's own records.
 BACK_REFERENCE = b"\x80"
 TREE_SIZE = b"\x81"
 UNREPORTED = b"\x82"
@@ -134,8 +134,8 @@ NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""
 
 numbered: Callable[[bytes, int], bytes] = Struct(">cQ").pack
-"""(prefix, number) to the key of the record with this number, or the prefix of all keys that begin
-with it."""
+"""Maps (prefix, number) to the key of the record with this number, which is also the prefix of all
+keys that begin with the number."""
 paired: Callable[[bytes, int, int], bytes] = Struct(">cQQ").pack
 """A key of two numbers."""
 _three = Struct(">cQQQ").pack
@@ -148,12 +148,12 @@ def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
 
 
 def kept(epoch: int, key: bytes) -> bytes:
-    """The key of what another record was at a snapshot."""
+    """The key of the version of a record that is preserved for a snapshot."""
     return numbered(KEPT, epoch) + key
 
 
 def binned(epoch: int, key: bytes) -> bytes:
-    """The key of a record in a bin of the trash."""
+    """The key of a record in an hourly trash directory of cluster version 2."""
     return numbered(BINNED, epoch) + key
 
 
@@ -170,7 +170,7 @@ def lock_key(
 
 
 def lock_of(key: bytes) -> tuple[int, int, int, int, int, int, int]:
-    """The arguments that ``lock_key`` made this key of."""
+    """Decode a key into the arguments of ``lock_key``."""
     _, inode, kind, mode, size, start, session, owner = _lock.unpack(key)
     return inode, kind, mode, size, start, session, owner
 
@@ -191,5 +191,5 @@ def last_number(key: bytes) -> int:
 
 
 def name_in(key: bytes) -> bytes:
-    """The name in a key that ``named`` made."""
+    """The name in a key that ``named`` has built."""
     return key[9:]

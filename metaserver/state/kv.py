@@ -1,4 +1,4 @@
-"""The key-value store that the state is kept in: bytes to bytes, in key order."""
+"""The interface of the key-value store that holds the state: bytes to bytes, in key order."""
 
 from collections.abc import Iterable, Iterator
 from typing import Protocol
@@ -21,7 +21,7 @@ class KeyValue(Protocol):
         ...
 
     def delete(self, key: bytes) -> bool:
-        """Remove ``key``; whether it was there."""
+        """Remove ``key``, and return whether it existed."""
         ...
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:

@@ -30,7 +30,7 @@ class MemoryKeyValue:
                 self.put(key, value)
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        # The scan begins behind ``after``, or with the first key that has the prefix.
+        # The scan begins after the key ``after``, or at the first key that has the prefix.
         inclusive = after < prefix
         start = prefix if inclusive else after
         for key in self._items.irange(minimum=start, inclusive=(inclusive, True)):

@@ -1,7 +1,7 @@
-"""The replicated state machine: entries in, replies and effects out.
+"""The replicated state machine: applies entries, and returns replies and effects.
 
-Pure and deterministic: members that applied the same entries have the same bytes. The state is kept
-in a key-value store. Memory has only the totals and what can be derived from the records, so a
+Pure and deterministic: members that have applied the same entries have identical states. The state
+is stored in a key-value store. Memory holds only the totals and data derived from the records, so a
 State can be opened on any store, such as a checkpoint.
 """
 
@@ -27,19 +27,19 @@ _PAST_STATES_MAX = 64
 
 
 class State(Queries):
-    """Everything that the cluster has agreed on. ``Queries`` has the methods that read it."""
+    """The replicated state. ``Queries`` has the methods that read it."""
 
     def __init__(self, kv: KeyValue) -> None:
-        """The state in ``kv``. Nothing is written before the first entry is applied."""
+        """Open the state in ``kv``. Nothing is written before the first entry is applied."""
         super().__init__(Tables(kv))
         self._past: dict[int, State] = {}
-        """As it was at snapshots, by epoch."""
+        """The states at snapshots, by epoch."""
 
     def apply(self, entry: Entry) -> Applied:
-        """Carry out the next entry. Its index must follow the last one.
+        """Apply the next entry. Its index must follow the applied index.
 
-        An error in a request is the reply, and never an exception. It changes nothing but the slot,
-        so a repetition gets it again.
+        An error in a request is returned as the reply, never raised. It changes only the slot, so a
+        retransmission gets the same error.
         """
         totals = self.tables.totals
         assert entry.index == totals.applied_index + 1, (entry.index, totals.applied_index)
@@ -55,7 +55,7 @@ class State(Queries):
     def precheck(
         self, request: Request[Any], payload: Buffer = b"", session: int = NO_SESSION
     ) -> None:
-        """Raise the error that ``apply`` would answer in the present state. Changes nothing."""
+        """Raise the error that ``apply`` would return in the current state. Changes nothing."""
         decide(self.tables, request, payload, session)
 
     def at(self, snapshot: SnapshotRecord) -> "State":
@@ -68,11 +68,11 @@ class State(Queries):
         return self._past[snapshot.epoch]
 
     def digest(self) -> int:
-        """A checksum of everything: equal on members that applied the same entries."""
+        """A checksum of the whole state: equal on members that have applied the same entries."""
         return digest_of(self.tables.kv.scan(b""))
 
     def _answer(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
-        """Exactly once (RFC 8881 section 2.10.6): a repetition gets the cached reply."""
+        """Apply a request exactly once (RFC 8881 section 2.10.6): a retry gets the cached reply."""
         if entry.session == NO_SESSION:
             return self._carry_out(entry, effects)
         sessions = self.tables.sessions

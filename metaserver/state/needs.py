@@ -1,6 +1,6 @@
-"""What each request needs: inodes, and permissions for them. Pure.
+"""The inodes and permissions that each request requires. Pure.
 
-It is for machines whose access is limited. They cannot ask what is not named here.
+The table applies to machines with limited access. They cannot send a request that it does not list.
 """
 
 from collections.abc import Callable, Iterable
@@ -27,20 +27,21 @@ class Need(Enum):
     """A permission for an inode."""
 
     KNOW = auto()
-    """None. The inode only has to be where the machine may look."""
+    """No permission. The inode only has to be visible to the machine."""
     READ = auto()
     SEARCH = auto()
     WRITE = auto()
     """For a directory: to add names."""
     WRITE_BYTES = auto()
-    """The same, of a file that does not run as somebody else: a write ends that (chmod(2))."""
+    """Write permission for a file that is not set-user-id or set-group-id: a write must clear those
+    bits (chmod(2))."""
     OWN = auto()
     READ_OR_WRITE = auto()
-    """What opening a file in any mode needs. Before cluster version 3: READ."""
+    """The permission to open a file in any mode. Before cluster version 3: READ."""
 
 
 class Needed(NamedTuple):
-    """An inode, what is needed of it, and the name that is removed there, if any."""
+    """An inode, the permission required for it, and the name that is removed from it, if any."""
 
     inode: int
     need: Need
@@ -78,7 +79,7 @@ def _rename(request: meta.Rename | trash.Restore) -> Needs:
 
 
 def _link(request: meta.Link) -> Needs:
-    """As the kernel does with fs.protected_hardlinks (proc(5))."""
+    """Require what the kernel requires with fs.protected_hardlinks (proc(5))."""
     return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.parent, Need.WRITE)]
 
 
@@ -137,11 +138,11 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.GetLayout: _get_layout,
     meta.Release: _nothing,
     meta.KeepUpload: _of_inode(Need.OWN),
-    meta.DiscardUpload: _nothing,  # the leader knows whose upload it is
-    meta.ReportFailure: _nothing,  # it shows a capability
+    meta.DiscardUpload: _nothing,  # the leader checks the owner of the upload
+    meta.ReportFailure: _nothing,  # the request presents a capability
     meta.GetStatus: _nothing,
     authority.Renew: _nothing,
-    meta.Compound: _nothing,  # each step has its own, as each change of a Reintegrate
+    meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
     meta.OpenSession: _nothing,
     meta.ResumeSession: _resume,
     meta.KeepAlive: _nothing,
@@ -170,7 +171,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     locks.Withdraw: _of_inode(Need.KNOW),
     locks.TestLock: _of_inode(Need.KNOW),
     locks.GetSessionLocks: _nothing,
-    leases.Claim: _of_inode(Need.KNOW),  # who may rename a file must be able to claim it
+    leases.Claim: _of_inode(Need.KNOW),  # renaming a file needs a write lease on it
     leases.ClaimFree: _of_inodes(Need.KNOW),
     leases.Confirm: _of_inodes(Need.KNOW),
     leases.GetContents: _of_inodes(Need.READ),

@@ -13,9 +13,9 @@ from .tables.key_records import ROLES, Rotation
 class AuthorityChoice(NamedTuple):
     """The authority of the new group.
 
-    ``successions``: those that lead to it, beyond the ones in the state. ``revokes``: the state may
-    admit machines that were retired later, so its keys and tokens are void. ``reissued``: role and
-    id of the servers that get their certificates directly from this authority.
+    ``successions``: the successions that lead to it, beyond those in the state. ``revokes``: the
+    state may admit machines that were retired later, so its keys and tokens are void. ``reissued``:
+    role and id of the servers that get their certificates directly from this authority.
     """
 
     certificate: bytes
@@ -26,7 +26,7 @@ class AuthorityChoice(NamedTuple):
 
 
 def adopt_authority(tables: Tables, choice: AuthorityChoice) -> None:
-    """Afterwards no replacement is in progress."""
+    """Install the chosen authority in the state. Afterwards no replacement is in progress."""
     records, rotation = tables.key_records, tables.key_records.rotation()
     if tables.accesses.authority() != (choice.certificate, choice.key):
         tables.accesses.put_authority(choice.certificate, choice.key)

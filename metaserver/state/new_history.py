@@ -1,8 +1,8 @@
 """Turns a state that may lack the end of its history into the first state of a new group. Pure.
 
-The lost part of the history has issued numbers, which chunkservers and clients still know. So all
-counters jump. The targets follow from the time of day, because nothing else orders two restorations
-of one backup. Each counter gains more in a second than a cluster can use.
+The lost part of the history has issued numbers that chunkservers and clients still know, so all
+counters jump forward. Their new values are derived from the wall clock, because nothing else orders
+two restorations of one backup. Each counter gains more per second than a cluster can use.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,8 +37,8 @@ TERM_GAP = 1 << 16
 NUMBER_GAP = 1 << 32
 INODES_PER_S = 1 << 14
 INODE_CYCLE = 1 << 36
-"""Snapshots have only 42 bits for an inode number, so inode numbers cannot follow the clock for
-ever: their jump depends on the age of the state, modulo 48 days."""
+"""Snapshots have only 42 bits for an inode number, so inode numbers cannot follow the clock
+indefinitely: their jump depends on the age of the state, modulo 48 days."""
 FENCED_MAX = 32
 RECORDS_AT_ONCE = 5_000
 
@@ -56,8 +56,8 @@ these fields."""
 
 
 class Founding(NamedTuple):
-    """The only member of the new group, the members of the old one, the highest term that is known
-    to have been in use, and the time of day. ``authority``: None keeps that of the state."""
+    """The only member of the new group, the members of the old group, the highest term known to
+    have been used, and the wall-clock time. ``authority``: None keeps the state's authority."""
 
     own: ServerPlace
     former: Sequence[ServerPlace]
@@ -67,7 +67,7 @@ class Founding(NamedTuple):
 
 
 def clock_term(now_ns: int) -> int:
-    """The term of a recovery at this time of day. INVALID: the clock is far ahead."""
+    """The term of a recovery at this wall-clock time. INVALID: the clock is far ahead."""
     term = FIRST_TERM + max(0, now_ns // 10**9 - ORIGIN_S)
     if term > LAST_TERM:
         raise TideError(Code.INVALID, "the clock of this machine is decades ahead: set it first")
@@ -98,7 +98,8 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
 
 
 def _above(by_clock: int, known: int, gap: int) -> int:
-    """The gap is used if an earlier recovery had a clock that was ahead of this one."""
+    """Return the new value of a counter. The gap applies if the clock of an earlier recovery was
+    ahead of the current clock."""
     return by_clock if by_clock > known else known + gap
 
 
@@ -112,8 +113,8 @@ def _apply(state: State, request: Request[Any]) -> None:
 
 
 def _end_sessions(state: State, progress: Callable[[], None]) -> None:
-    """Leases, locks, cached replies and modification logs may all be out of date. A client whose
-    session has expired relies on none of them."""
+    """Expire all sessions: their leases, locks, cached replies and write-back logs may be out of
+    date. A client whose session has expired relies on none of them."""
     for record in list(state.sessions()):
         for inode in sorted(set(state.overwritten_in(record.session))):
             _apply(state, DoubtChunks(list(state.handles_of(inode))))
@@ -124,8 +125,8 @@ def _end_sessions(state: State, progress: Callable[[], None]) -> None:
 
 
 def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> None:
-    """No cached copy of any inode stays valid. The inodes that snapshots have preserved jump by the
-    same amount, so that they still compare equal to unchanged live ones."""
+    """Raise the versions of all inodes, to invalidate all caches. The inodes preserved for
+    snapshots jump by the same amount, so that they still compare equal to unchanged live inodes."""
     kv = state.tables.kv
     for prefix in (*_VERSIONS, keys.KEPT):
         after = b""

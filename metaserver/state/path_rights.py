@@ -1,8 +1,8 @@
-"""Whether a machine with limited access has a path to an inode. Pure.
+"""Decides whether a machine with limited access has a path to an inode. Pure.
 
-The leader asks when a request arrives, as a local kernel resolves a path before it acts. ``apply``
-does not ask, because open files need no path, and only the leader knows which files are open
-(`metaserver/service/authorization.py`).
+The leader checks this when a request arrives, as a local kernel resolves a path before it acts.
+``apply`` does not check it, because open files need no path, and only the leader knows which files
+are open (`metaserver/service/authorization.py`).
 """
 
 from ...fs.access.rights import HiddenError
@@ -29,10 +29,11 @@ class PathRights:
         self._past: dict[int, tuple[SnapshotRecord, Ancestry]] = {}
 
     def refusal(self, number: int, likely_directory: int = 0) -> TideError | None:
-        """The error for a request about an inode; None: the machine has a path to it.
+        """Return the error for a request about an inode; None: the machine has a path to it.
 
-        An inode without a path is answered as missing. A mount then looks its path up again, which
-        fails at the closed directory, and an offline change becomes a conflict."""
+        An inode without a path is reported as missing. A mount then looks up its path again, which
+        fails at the inaccessible directory, and an offline change becomes a conflict.
+        """
         reach = self._reach(number, likely_directory)
         if reach is Reach.REACHED:
             return None
@@ -40,7 +41,7 @@ class PathRights:
         return error(Code.STALE_HANDLE, f"inode {number}")
 
     def _reach(self, number: int, likely_directory: int) -> Reach | None:
-        """None: the inode does not exist."""
+        """Return whether the machine reaches an inode; None: the inode does not exist."""
         if is_in_trash(number):
             if not self._access.is_limited_by_path:
                 return Reach.REACHED
@@ -57,8 +58,8 @@ class PathRights:
         return None if inode is None else self._live.of(inode, likely_directory)
 
     def _reach_in_snapshot(self, view: int, number: int, likely_directory: int) -> Reach | None:
-        """The path leads through the live tree to the directory of the snapshot, and on through the
-        snapshot."""
+        """Check the path through the live tree to the snapshot's directory, and from there through
+        the snapshot."""
         if view not in self._past:
             try:
                 snapshot = snapshot_with(self._state, view)
@@ -75,7 +76,7 @@ class PathRights:
             ancestry.steps = self._live.steps  # one bound for all snapshots of a request
             below = ancestry.of(inode, likely_directory)
             self._live.steps = ancestry.steps
-        else:  # without back references the place of a file is unknown
+        else:  # without back references the directory of a file is unknown
             below = Reach.OUTSIDE if self._access.directory else Reach.REACHED
         return below if above is Reach.REACHED else above
 

@@ -1,4 +1,4 @@
-"""Queries: methods that read the state, and answer in the terms of the messages."""
+"""Queries: methods that read the state, and return the types of the protocol."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -39,7 +39,7 @@ from .tables.volumes import described
 
 
 class Queries:
-    """Read the present state. Errors are those of the corresponding requests."""
+    """Reads the current state. Errors are those of the corresponding requests."""
 
     tables: Tables
     """The tables, for checks of the state. Only ``apply`` changes them."""
@@ -49,16 +49,16 @@ class Queries:
 
     @property
     def totals(self) -> Totals:
-        """Applied index and term, cluster id, default number of copies, counters. Read only."""
+        """Applied index and term, cluster id, default replica count, counters. Read only."""
         return self.tables.totals
 
-    # --- the name space
+    # --- the namespace
 
     def lookup(self, parent: int, name: bytes) -> meta.Entry:
-        """The inode with this name, and its directory. ``.`` and ``..`` work.
+        """The inode with this name, and its directory. ``.`` and ``..`` are supported.
 
-        ``.`` is ``parent`` itself, of any kind: so the kernel looks up a file that is opened by its
-        handle (fs/fuse/inode.c, fuse_get_dentry).
+        ``.`` is ``parent`` itself, of any kind: the kernel uses it to look up a file that is opened
+        by its handle (fs/fuse/inode.c, fuse_get_dentry).
         """
         if name == b".":
             same = self.attributes(parent)
@@ -89,18 +89,18 @@ class Queries:
         return found.volume != ROOT or bool(tables.quotas.kinds_in(ROOT))
 
     def attributes(self, inode: int) -> Attributes:
-        """STALE_HANDLE when it is gone. Orphans still have attributes."""
+        """The attributes of an inode, also of an orphan. STALE_HANDLE if it was deleted."""
         return self.tables.inodes.require(inode).attributes()
 
     def read_link(self, inode: int) -> bytes:
         """The target of a symbolic link. INVALID for any other inode."""
         found = self.tables.inodes.require(inode)
         if found.kind is not Kind.SYMLINK:
-            raise TideError(Code.INVALID, f"inode {inode} is no symbolic link")
+            raise TideError(Code.INVALID, f"inode {inode} is not a symbolic link")
         return self.tables.inline.get(inode)
 
     def listing(self, inode: int, cookie: int, count_max: int) -> meta.Listing:
-        """At most ``count_max`` entries behind ``cookie``, at least one if there is any."""
+        """At most ``count_max`` entries after ``cookie``, and at least one if there is any."""
         directory = self.tables.inodes.directory(inode)
         if not 0 <= cookie <= NUMBER_MAX:
             raise TideError(Code.INVALID, f"cookie {cookie}")
@@ -116,9 +116,9 @@ class Queries:
         return meta.Listing(directory.attributes(), entries, end)
 
     def find_names(self, request: FindNames) -> FoundNames:
-        """The names of some inodes, among the next names of the state."""
+        """Search the next page of all directory entries for the names of some inodes."""
         if not 0 <= request.directory <= NUMBER_MAX or len(request.name) > NAME_MAX_BYTES:
-            raise TideError(Code.INVALID, f"names behind one of directory {request.directory}")
+            raise TideError(Code.INVALID, f"invalid cursor in directory {request.directory}")
         count = max(1, min(request.count_max, NAMES_LOOKED_AT_MAX))
         wanted = frozenset(request.inodes)
         return self.tables.names.search(wanted, request.directory, request.name, count)
@@ -140,8 +140,8 @@ class Queries:
     def content(self, inode: int) -> tuple[Attributes, bytes | None]:
         """The attributes of a file, and its stored bytes if it is inline, else None.
 
-        Zeros follow the stored bytes up to the size of the file. IS_A_DIRECTORY or INVALID when it
-        is no file.
+        Zeros follow the stored bytes up to the size of the file. IS_A_DIRECTORY or INVALID if the
+        inode is not a regular file.
         """
         found = self.tables.inodes.file(inode)
         inline = None if found.chunks else self.tables.inline.get(inode)
@@ -178,7 +178,8 @@ class Queries:
         return next(self.tables.inodes.orphans(), None) is not None
 
     def has_leftovers(self) -> bool:
-        """Whether there are chunks to delete that were cut off, or records of removed snapshots."""
+        """Whether detached chunks, or records of removed snapshots or purged trash, await
+        deletion."""
         tables = self.tables
         return tables.chunks.has_detached() or tables.history.has_work or tables.trash.has_removed
 
@@ -199,7 +200,7 @@ class Queries:
         return self.tables.chunks.described(inode, first, count)
 
     def handles_of(self, inode: int) -> list[int]:
-        """All chunks of an inode, by index. The inode may be gone."""
+        """The handles of all chunks of an inode, by index. The inode may have been deleted."""
         if inode < 1:  # a log of release 0.2 may name any number as overwritten
             return []
         return [handle for _, handle in self.tables.chunks.of_file(inode)]
@@ -216,8 +217,7 @@ class Queries:
         return self.tables.chunks.dropped_at(inode, index)
 
     def has_end_of_file(self, handle: int) -> bool:
-        """Whether the end of its file lies within the chunk, so that there may be bytes behind
-        it."""
+        """Whether a chunk contains the end of its file, so that it may have bytes past that end."""
         chunk = self.tables.chunks.record(handle)
         inode = None if chunk is None else self.tables.inodes.get(chunk.inode)
         return (
@@ -232,14 +232,14 @@ class Queries:
         return self.tables.chunks.record(handle)
 
     def snapshots(self) -> list[Snapshot]:
-        """All of them, the oldest first."""
+        """All snapshots, the oldest first."""
         return [
             Snapshot(one.number, one.directory, one.name, one.made_ns)
             for one in self.tables.history.snapshots
         ]
 
     def schedules(self) -> list[Schedule]:
-        """By which snapshots are made, by directory."""
+        """All snapshot schedules, by directory."""
         found = self.tables.kv.scan(keys.SCHEDULE)
         return [Schedule(keys.last_number(key), *unpack(packed)) for key, packed in found]
 
@@ -248,16 +248,16 @@ class Queries:
         return self.tables.chunks.is_in_snapshot(handle)
 
     def cut_of(self, handle: int) -> int:
-        """The pending cut of a chunk, NO_CUT (-1): there is none. What only snapshots have stays
-        whole."""
+        """The pending truncation of a chunk; NO_CUT (-1): none. A chunk that only snapshots contain
+        is never truncated."""
         chunk = self.tables.chunks.record(handle)
         if chunk is None or not self.tables.chunks.is_in_file(handle, chunk):
             return NO_CUT
         return chunk.cut
 
     def length_of_chunk(self, handle: int) -> int:
-        """How many bytes of its file are in a chunk, holes included; 0 when it is gone. If only
-        snapshots have it, the length counts with which it is accounted to them."""
+        """How many bytes of its file are in a chunk, holes included; 0 if the chunk was deleted.
+        For a chunk that only snapshots contain, this is the length that is charged to them."""
         chunk = self.tables.chunks.record(handle)
         if chunk is None:
             return 0
@@ -272,7 +272,7 @@ class Queries:
         return max(0, min(size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
 
     def all_chunks(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
-        """Every (handle, chunk) behind the handle ``after``, by handle.
+        """Every (handle, chunk) above the handle ``after``, by handle.
 
         No entry may be applied before the iterator is exhausted or dropped.
         """
@@ -281,12 +281,12 @@ class Queries:
     # --- volumes, sessions and servers
 
     def volumes(self) -> list[Volume]:
-        """All volumes, the one that holds the root of the tree first."""
+        """All volumes, the root volume first."""
         found = map(self.tables.volumes.without_trash, self.tables.volumes.all())
         return [described(one, self.mounted_in(one.root)) for one in found]
 
     def check_space(self, inode: int) -> None:
-        """OVER_QUOTA when a quota of a file is certainly used up."""
+        """Raise OVER_QUOTA if a quota that applies to a file is certainly exhausted."""
         found = self.tables.inodes.require(inode)
         with suppress(ReservedError):  # the Commit decides
             self.tables.quotas.check(found.volume, found.uid, found.gid, stored_bytes=1)
@@ -297,8 +297,7 @@ class Queries:
         return found is not None and found.is_mount_point
 
     def copies_in(self, volume: int) -> int:
-        """The number of copies that a volume has of each chunk. Snapshots may hold chunks of one
-        that is gone."""
+        """The replica count of a volume. Snapshots may hold chunks of a deleted volume."""
         volumes = self.tables.volumes
         own = volumes.get(volume).copies if volumes.exists(volume) else 0
         return own or self.totals.replicas
@@ -310,15 +309,15 @@ class Queries:
         return 0 if root is None else root.mounted_in
 
     def volume_of(self, inode: int) -> VolumeRecord:
-        """The volume that an inode belongs to; STALE_HANDLE when it is gone."""
+        """The volume that an inode belongs to; STALE_HANDLE if the inode was deleted."""
         return self.tables.volumes.get(self.tables.inodes.require(inode).volume)
 
     def sessions(self) -> list[SessionRecord]:
-        """All living sessions, the oldest first."""
+        """All live sessions, the oldest first."""
         return list(self.tables.sessions.all())
 
     def session(self, session: int) -> SessionRecord | None:
-        """One living session, or None."""
+        """One live session, or None."""
         return self.tables.sessions.get(session)
 
     def sessions_with_logs(self) -> set[int]:
@@ -326,7 +325,7 @@ class Queries:
         return self.tables.modlogs.sessions()
 
     def overwritten_in(self, session: int) -> list[int]:
-        """Files whose bytes a session may have changed without a report."""
+        """Files whose data a session may have changed without reporting it."""
         return self.tables.modlogs.overwritten_in(session)
 
     def slot(self, session: int, slot: int) -> SlotRecord | None:
@@ -334,11 +333,12 @@ class Queries:
         return self.tables.sessions.slot(session, slot)
 
     def authority(self) -> tuple[bytes, bytes] | None:
-        """The certificate and the key of the cluster's authority; None: everybody may use it."""
+        """The certificate and the key of the cluster's authority; None: the cluster is
+        unsecured."""
         return self.tables.accesses.authority()
 
     def access(self, number: int) -> Access | None:
-        """What the machine with this number may do, or None."""
+        """The access record of the machine with this number, or None."""
         return self.tables.accesses.get(number)
 
     def accesses(self) -> list[Access]:
@@ -350,11 +350,12 @@ class Queries:
         return list(self.tables.servers.all())
 
     def draining(self) -> list[int]:
-        """The chunkservers that are to be emptied."""
+        """The chunkservers that are being drained."""
         return self.tables.servers.draining()
 
     def _parent_of(self, directory: Inode) -> Inode:
-        """NO_ENTRY when the directory was removed, and its parent is gone as well."""
+        """The parent of a directory. NO_ENTRY if the directory was removed and its parent
+        deleted."""
         parent = self.tables.inodes.get(directory.parent)
         if parent is None:
             raise TideError(Code.NO_ENTRY, f"the parent of directory {directory.number}")

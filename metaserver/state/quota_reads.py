@@ -1,4 +1,4 @@
-"""What requests read about quotas. Pure."""
+"""Read requests about quotas. Pure."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -13,11 +13,11 @@ from .tables.inode import Inode
 
 LISTED_AT_ONCE = 1_000
 NOTED_MAX = 10
-"""The status names so many owners. One more note has the number of the others."""
+"""The number of owners that the status lists. One further note counts the others."""
 
 
 def require_volume(tables: Tables, volume: int) -> None:
-    """NO_ENTRY unless this number from a client is that of a volume."""
+    """Raise NO_ENTRY unless a number from a client identifies a volume."""
     if not 0 < volume <= NUMBER_MAX:
         raise TideError(Code.NO_ENTRY, f"volume {volume}")
     tables.volumes.require(volume)
@@ -32,7 +32,7 @@ def quota_of(tables: Tables, owner: Owner) -> Quota:
 
 
 def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
-    """See the request."""
+    """Answer ``ListQuotas``."""
     check_migrated(tables)
     volume = request.volume
     require_volume(tables, volume)
@@ -47,7 +47,7 @@ def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
 
 
 def scope_of(tables: Tables, inode: int) -> Scope:
-    """The volume of an inode, and the kinds of quotas there."""
+    """The volume of an inode, and the kinds of quotas in that volume."""
     volume = tables.inodes.require(inode).volume
     return Scope(volume, tables.quotas.kinds_in(volume))
 
@@ -65,7 +65,7 @@ def free_bytes_of_owners(tables: Tables, inode: Inode) -> int | None:
 
 
 def owner_notes(tables: Tables, nearly: float) -> Iterator[str]:
-    """For the status: the users and groups that have used this fraction of a quota."""
+    """Yield status notes on the users and groups that have used this fraction of a quota."""
     quotas = tables.quotas
     full = []
     for volume in quotas.volumes():

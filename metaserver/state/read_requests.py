@@ -1,4 +1,4 @@
-"""Requests that only read: each is answered at once from the present state. Pure."""
+"""Read requests, each of which is answered immediately from the current state. Pure."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -25,14 +25,14 @@ from .tree_reads import get_names, get_tree_size
 
 
 class Answer(NamedTuple):
-    """A reply, and the raw bytes that go with it."""
+    """A reply and its payload."""
 
     message: Message
     payload: Buffer = b""
 
 
 def _with_snapshots(read: Callable[[State, Any], Answer]) -> Callable[[State, Any], Answer]:
-    """``read``, also for inodes in snapshots."""
+    """Extend ``read`` to inodes in snapshots."""
 
     def answer(state: State, request: Any) -> Answer:
         if is_in_snapshot(request.inode):
@@ -81,12 +81,12 @@ def _get_extents(state: State, request: meta.GetExtents) -> Answer:
 
 
 def opened(state: State, request: meta.Open) -> Answer:
-    """A file that is opened."""
+    """Answer ``Open``."""
     return _opened(state, request)
 
 
 def content(state: State, inode: int, known_data_version: int) -> Answer:
-    """A file that is opened: its attributes, and its inline bytes unless the client has them."""
+    """Return a file's attributes, and its inline data unless the client has cached it."""
     attributes, inline = state.content(inode)
     known = attributes.data_version == known_data_version
     payload = b"" if inline is None or known else inline

@@ -1,4 +1,4 @@
-"""Records of the state beside inodes, as its readers see them."""
+"""The record types of the state, other than inodes."""
 
 from typing import NamedTuple
 
@@ -11,11 +11,12 @@ from ...fs.messages.base import METHODS, Message, reply_type
 
 
 class ChunkRecord(Message):
-    """One chunk. ``cut``: the next grant removes the bytes from there on; -1: none.
+    """One chunk. ``cut``: the offset of a pending truncation, which the next grant applies; -1:
+    none.
 
     ``cut_version``: bytes that were written at this version or an older one may have been removed.
-    ``volume``: that of its file. ``in_doubt``: its writer was lost, whose writes may still arrive
-    until the next grant.
+    ``volume``: the volume of its file. ``in_doubt``: its writer was lost, and writes may still
+    arrive until the next grant.
     """
 
     inode: int
@@ -38,9 +39,9 @@ class FileChunk(Message):
 
 
 class VolumeRecord(msgspec.Struct):
-    """One volume: its settings, and what it uses. The number of its root identifies it.
+    """One volume: its settings and its usage. The inode number of its root identifies it.
 
-    0 means no quota, and the cluster's number of copies. An empty mode is that of the cluster.
+    0 means no quota, or the cluster's replica count. An empty mode means the cluster's mode.
     """
 
     root: int
@@ -53,14 +54,14 @@ class VolumeRecord(msgspec.Struct):
     bytes_max: int = 0
     inodes_max: int = 0
     removed: bool = False
-    """Its files are being deleted. The last one takes the record with it."""
+    """Its files are being deleted. The record is deleted with the last file."""
     stored_bytes: int = 0
     inodes: int = 0
     """Orphans count until they are reaped."""
 
 
 class SessionRecord(NamedTuple):
-    """One living session. ``leases``: it may hold promises, which a new leader does not know."""
+    """One live session. ``leases``: it may hold leases, which a new leader does not know."""
 
     session: int
     nonce: bytes
@@ -102,14 +103,14 @@ class Totals(msgspec.Struct):
     applied_index: int = 0
     applied_term: int = 0
     time_ns: int = 0
-    """The cluster's time in the last entry."""
+    """The cluster time of the last entry."""
     cluster: str = ""
     """The id of the cluster; empty until it is formatted."""
     replicas: int = 0
-    """The default number of copies of a chunk."""
+    """The default replica count."""
     next_inode: int = 1
     next_handle: int = 1
-    """Handles below it may be in use, no others."""
+    """Only handles below this value may be in use."""
     inodes: int = 0
     """Orphans count until they are reaped."""
     stored_bytes: int = 0
@@ -117,22 +118,22 @@ class Totals(msgspec.Struct):
     locks_held: int = 0
     locks_waiting: int = 0
     mounted_inodes: int = 0
-    """Inodes in other volumes than the one that has the root of the tree."""
+    """Inodes outside the root volume."""
     mounted_bytes: int = 0
-    """Bytes stored in those."""
+    """Bytes stored outside the root volume."""
     version: int = 0
     """The cluster version: the rules by which entries are applied (``versions.py``)."""
     wall_ns: int = 0
-    """The time of day in the last entry that has one."""
+    """The wall-clock time of the last entry that has one."""
     lease_ms: int = 0
-    """The longest lease that a living session may have; 0: unknown."""
+    """The longest session lease that a live session may have; 0: unknown."""
     snapshot: int = 0
     """The number of the last snapshot."""
     migration: bytes = b""
     """The last key that the migration to version 3 has visited."""
     migrated: int = 0
-    """How many records it has visited."""
+    """The number of records that the migration has visited."""
     migrated_index: int = 0
-    """The index of the entry that completed it; 0: none has."""
+    """The index of the entry that completed the migration; 0: not complete."""
     trash_directory: int = 0
     """The number of the last directory in the trash."""

@@ -1,10 +1,11 @@
-"""What a machine may do with inodes if its access is limited to one volume or one user. Pure.
+"""Permission checks for a machine whose access is limited to one volume or one user. Pure.
 
-A change is checked where it is applied, so by the permissions that are in force then: those that
-the change before it in a batch has set, or that another client had not sent yet when it arrived.
+A change is checked when it is applied, against the permissions then in force. These include
+permissions set by an earlier change in the same batch, or by a change that another client had not
+yet sent when the request arrived.
 
-An inode in another volume is answered as one that does not exist, so nobody learns which numbers
-are in use. The path to an inode is checked by the leader: see `path_rights.py`.
+An inode in another volume is reported as missing, so that the machine cannot learn which numbers
+are in use. The leader checks the path to an inode: see `path_rights.py`.
 """
 
 from typing import Any
@@ -37,7 +38,7 @@ _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 
 def check_rights(tables: Tables, machine: int, request: Request[Any]) -> None:
-    """TideError: the machine with this limited access may not make the change."""
+    """Raise TideError if a machine with limited access may not make the change."""
     access = tables.accesses.get(machine)
     if access is None:
         raise TideError(Code.ACCESS_DENIED, "this machine has no access any more")
@@ -45,8 +46,8 @@ def check_rights(tables: Tables, machine: int, request: Request[Any]) -> None:
 
 
 class Rights:
-    """Those of one machine, in the present state. An inode that does not exist is let through: the
-    request gets its usual answer."""
+    """The rights of one machine in the current state. An inode that does not exist passes the
+    check, so the request gets its usual reply."""
 
     def __init__(self, tables: Tables, access: Access) -> None:
         self._tables = tables
@@ -56,7 +57,7 @@ class Rights:
         self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
 
     def check(self, request: Request[Any]) -> None:
-        """TideError, which says what is missing."""
+        """Raise a TideError that names the missing permission."""
         self.check_volume(request)
         if self._user.uid == SUPERUSER:
             return
@@ -67,13 +68,14 @@ class Rights:
         self._check_values(request)
 
     def check_volume(self, request: Request[Any]) -> None:
-        """The part of that which no other change can alter: an inode stays in its volume."""
+        """Check only the volumes. No other change can alter the result: an inode stays in its
+        volume."""
         for needed in _needs(request):
             if not self._is_in_volume(needed.inode):
                 raise HiddenError(Code.STALE_HANDLE, f"inode {needed.inode}")
 
     def allowed(self, request: Request[Any]) -> list[int]:
-        """Those inodes of a request that it may be answered for."""
+        """The inodes of a request for which the machine may get an answer."""
         needs = _needs(request)
         return [one.inode for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
 
@@ -104,8 +106,9 @@ class Rights:
         return inode is None or inode.volume == self._volume
 
     def _permits(self, needed: Needed) -> bool:
-        """The owner may do everything, as with NFS (RFC 1813, section 4.4): a file may have been
-        opened, or changed without servers, before its mode was changed."""
+        """Whether the user has a permission. The owner has all permissions, as in NFS (RFC 1813,
+        section 4.4): a file may have been opened, or changed offline, before its mode was
+        changed."""
         if needed.need is Need.KNOW:
             return True
         inode, acl = self._find(needed.inode)
@@ -117,12 +120,13 @@ class Rights:
             return False
         if not (needed.removed and inode.mode & _STICKY):
             return True
-        removed = self._named(needed.inode, needed.removed)  # only by its owner (inode(7))
+        # only its owner may remove it (inode(7))
+        removed = self._named(needed.inode, needed.removed)
         return removed is None or self._user.owns(removed.attributes())
 
     def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
-        """An inode and its access list, also in a snapshot or in the trash. ``.snapshots`` and
-        ``.trash`` are like the directory that they are in."""
+        """An inode and its ACL, also in a snapshot or in the trash. ``.snapshots`` and ``.trash``
+        have the permissions of their parent directory."""
         tables, shown = self._tables, number
         where, number = split(number) if is_in_snapshot(number) else (DIRECTORY, number)
         if where in (DIRECTORY, TRASH):
@@ -141,7 +145,7 @@ class Rights:
             return tables.inodes.get(tables.names.resolve(directory, name))
         return trash_rights.inode_named(tables, directory, name) if is_in_trash(directory) else None
 
-    # --- what only the superuser may set -----------------------------------------------------
+    # --- values that only the superuser may set ----------------------------------------------
 
     def _check_values(self, request: Request[Any]) -> None:
         if isinstance(request, _MAKING):
@@ -175,7 +179,7 @@ class Rights:
         _require(not runs_as_group or group in groups, f"a program of group {group}")
 
     def _check_moved(self, request: meta.Rename) -> None:
-        """A directory that gets another parent is changed itself (rename(2), EACCES)."""
+        """Require write permission on a directory that gets another parent (rename(2), EACCES)."""
         if request.parent == request.new_parent:
             return
         places = [(request.parent, request.name)]
@@ -203,12 +207,12 @@ def _needs(request: Request[Any]) -> list[Needed]:
 
 
 def _sufficient(need: Need, inode: Inode, version: int) -> tuple[int, ...]:
-    """The permissions of which one is enough for who does not own the inode."""
+    """The permissions of which any one suffices for a user who does not own the inode."""
     is_directory = inode.kind is Kind.DIRECTORY
     if need is Need.READ_OR_WRITE and version >= WRITE_ONLY_FILES and not is_directory:
         return (READ, SEARCH, WRITE)
     if need in (Need.READ, Need.READ_OR_WRITE):
-        return (READ,) if is_directory else (READ, SEARCH)  # to run a program is to read it
+        return (READ,) if is_directory else (READ, SEARCH)  # executing implies reading
     if need is Need.SEARCH:
         return (SEARCH,)
     has_privileges = inode.mode & _SET_USER_ID or inode.mode & _RUNS_AS_GROUP == _RUNS_AS_GROUP

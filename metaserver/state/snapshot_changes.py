@@ -1,8 +1,9 @@
-"""What was changed between two snapshots of a directory. Pure.
+"""Lists the changes between two snapshots of a directory. Pure.
 
-The first change of a record after a snapshot keeps what it was (`history.py`). So the records that
-were kept since name all that may be different, and nothing else is read. Records are kept for
-the whole cluster: those outside the directory are left out here, by a walk up from each.
+The first change of a record after a snapshot preserves its earlier version (`history.py`). So the
+preserved versions identify all records that may differ, and no others are read. Versions are
+preserved for the whole cluster: those outside the directory are filtered out by walking up from
+each.
 """
 
 import heapq
@@ -23,7 +24,7 @@ from .tables.dentries import Dentry
 from .tables.inode import Inode
 
 _COMPARED = (keys.DENTRY, keys.INODE, keys.XATTR)
-"""Bytes need no look: with them the version of an inode changes."""
+"""File data need not be compared: a change of it also changes the inode's version."""
 _STEPS_PER_REQUEST = STEPS_MAX // 8
 _NOTHING = Dentry(0, 0, 0)
 _FIELD = Inode.__struct_fields__.index
@@ -33,12 +34,10 @@ _WRITTEN = itemgetter(*map(_FIELD, ("size", "mtime_ns", "data_version")))
 
 
 def list_changes(state: State, request: ListChanges) -> Changes:
-    """See the request."""
+    """Answer ``ListChanges``."""
     since, until = snapshot_with(state, request.since), snapshot_with(state, request.until)
     if since.directory != until.directory or since.epoch > until.epoch:
-        raise TideError(
-            Code.INVALID, "these are no snapshots of one directory, the older one first"
-        )
+        raise TideError(Code.INVALID, "name two snapshots of one directory, the older one first")
     old, new = _Subtree(state, since), _Subtree(state, until)
     there = state.at(until).tables.kv
     names: list[ChangedName] = []
@@ -65,7 +64,8 @@ def list_changes(state: State, request: ListChanges) -> Changes:
 
 
 class _Subtree:
-    """What one snapshot shows. In doubt the answer is yes: the client resolves the paths."""
+    """The contents of one snapshot. An undecided inode counts as contained: the client resolves the
+    paths."""
 
     def __init__(self, state: State, snapshot: SnapshotRecord) -> None:
         self._tables = state.at(snapshot).tables
@@ -89,8 +89,8 @@ class _Subtree:
 def _kept_between(
     state: State, since: SnapshotRecord, until: SnapshotRecord, behind: bytes
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    """The keys of all records that were changed between them, in order, from ``behind`` on; each
-    with what it was at the older one."""
+    """Yield the keys after ``behind`` of all records that changed between two snapshots, in order,
+    each with its value at the older snapshot."""
     history = state.tables.history
     epochs = [one for one in history.epochs if since.epoch <= one < until.epoch]
     for table in sorted(_COMPARED):
@@ -118,9 +118,9 @@ def _changed_name(key: bytes, before: bytes | None, after: bytes | None) -> Iter
 
 
 def _is_changed(before: bytes | None, after: bytes | None) -> bool:
-    """Whether an inode that was there before and after has other bytes or attributes. Of a
-    directory neither its names count nor its times, which follow from them. Most were only read,
-    and have another access time: so this is done often, and makes no ``Inode``."""
+    """Whether an inode that exists in both snapshots has different data or attributes. For a
+    directory, its entries and the times that they affect are ignored. Most inodes differ only in
+    atime, so this function runs often and avoids building an ``Inode``."""
     if before is None or after is None:
         return False
     old, new = unpack(before), unpack(after)

@@ -1,8 +1,9 @@
-"""Reads of what is in snapshots, and of the directories ``.snapshots``. Pure.
+"""Reads of the contents of snapshots, and of the ``.snapshots`` directories. Pure.
 
-Such an inode has a number of its own (`fs/snapshot_inodes.py`). Inside of the snapshot the same
-functions answer as outside, from the state as it was. A snapshot ends where another volume begins:
-the root of that volume is an empty directory. An inode that a snapshot does not reach is stale.
+An inode in a snapshot has a number of its own (`fs/snapshot_inodes.py`). The functions that answer
+live reads also answer these, from the state at the snapshot. A snapshot ends where another volume
+begins: the root of that volume appears as an empty directory. An inode that a snapshot does not
+reach is stale.
 """
 
 from bisect import bisect_right
@@ -45,13 +46,13 @@ Read = Callable[[State, Any], tuple[Message, Buffer]]
 
 WRITABLE = 0o222
 _LISTED_BYTES = 24
-"""At most, for a snapshot in a reply, beside its name."""
+"""The maximum size of a snapshot in a reply, excluding its name."""
 _LIST_BYTES_MAX = FRAME_HEADER_MAX_BYTES * 3 // 4
-"""The rest is for the schedules."""
+"""The rest of the frame is for the schedules."""
 
 
 def list_snapshots(state: State, request: ListSnapshots) -> Snapshots:
-    """See the request. NO_BUFFER_ROOM when the reply would not fit into a frame."""
+    """Answer ``ListSnapshots``. NO_BUFFER_ROOM if the reply would not fit into a frame."""
     snapshots = state.tables.history.list
     records = [*map(snapshots.at, _epochs(state, request.directory))]
     if sum(len(one.name) + _LISTED_BYTES for one in records) > _LIST_BYTES_MAX:
@@ -64,7 +65,7 @@ def list_snapshots(state: State, request: ListSnapshots) -> Snapshots:
 
 
 def list_snapshot_usage(state: State, request: ListSnapshotUsage) -> SnapshotUsages:
-    """See the request. The cursor is an epoch."""
+    """Answer ``ListSnapshotUsage``. The cursor is an epoch."""
     history = state.tables.history
     epochs, end = _page(_epochs(state, request.directory), request.after, READDIR_ENTRIES_MAX)
     found = [
@@ -79,7 +80,7 @@ def _epochs(state: State, directory: int) -> Sequence[int]:
 
 
 def _page(epochs: Sequence[int], after: int, most: int) -> tuple[Sequence[int], bool]:
-    """The next epochs behind ``after``, and whether they are the last ones."""
+    """The next epochs above ``after``, and whether they are the last."""
     at = bisect_right(epochs, after)
     return epochs[at : at + most], at + most >= len(epochs)
 
@@ -117,7 +118,7 @@ def live_inode_for(state: State, number: int) -> int:
 
 
 def attributes_of(state: State, number: int) -> Attributes:
-    """Those of the inode with this number, also of one in a snapshot."""
+    """The attributes of the inode with this number, which may be in a snapshot."""
     if not is_in_snapshot(number):
         return state.attributes(number)
     message, _ = read_snapshot(state, meta.GetAttributes(number), number, _attributes_then)
@@ -130,8 +131,8 @@ def _attributes_then(past: State, request: meta.GetAttributes) -> tuple[Message,
 
 
 def chunks_of(state: State, number: int, first: int, count: int) -> list[FileChunk]:
-    """The chunks that a file has there, also one in a snapshot. What was truncated since is still
-    in that."""
+    """A range of the chunks of a file, which may be in a snapshot. Later truncations do not affect
+    the snapshot."""
     snapshot, inode = split(number) if is_in_snapshot(number) else (0, number)
     if not snapshot or is_in_trash(number):
         return state.chunks(inode, first, count)
@@ -144,7 +145,8 @@ def chunks_of(state: State, number: int, first: int, count: int) -> list[FileChu
 def read_snapshot(
     state: State, request: Request[Any], number: int, read: Read
 ) -> tuple[Message, Buffer]:
-    """The answer to a read of the inode with this number. ``read`` answers it in the present."""
+    """Answer a read of an inode in a snapshot or the trash. ``read`` answers it for a live
+    inode."""
     if is_in_trash(number):
         return read_trash(state, request, number)
     snapshot, inode = split(number)
@@ -177,8 +179,8 @@ def _lookup(
 
 
 def is_snapshots(state: State, request: meta.Lookup) -> bool:
-    """Whether a name is that of the directory with all snapshots of its parent. Something that
-    somebody has made with this name is what it is."""
+    """Whether a lookup names the ``.snapshots`` directory of its parent. A real entry with that
+    name takes precedence."""
     return (
         request.name == NAME
         and request.parent in state.tables.history.directories
@@ -232,7 +234,8 @@ def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory:
 
 
 def _attributes(state: State, directory: int) -> Attributes:
-    """Those of ``.snapshots``: who may read the directory may read it, and nobody may write."""
+    """The attributes of ``.snapshots``: the read permissions of its parent, and no write
+    permission."""
     above = state.tables.inodes.require(directory).attributes()
     count = len(state.tables.history.list.of_directory(directory))
     return msgspec.structs.replace(

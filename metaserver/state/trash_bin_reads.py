@@ -1,6 +1,6 @@
-"""Reads of the bins that cluster version 2 has written. Pure.
+"""Reads of *bins*, the hourly trash directories that cluster version 2 has written. Pure.
 
-A bin does not know the permissions of each moment, so only the owner of the volume's root may
+A bin does not record the permissions at each deletion, so only the owner of the volume's root may
 enter it.
 """
 
@@ -29,7 +29,7 @@ from .trash_view import of_top
 
 
 def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
-    """The answer to a read of the inode with this number."""
+    """Answer a read of an inode in a bin."""
     at, inode = split(number)
     where = bin_with(state.tables, at)
     found = inode_there(state, where, inode)
@@ -46,7 +46,7 @@ def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message,
 def read_bytes(
     state: State, request: Request[Any], inode: int, attributes: Attributes
 ) -> tuple[Message, Buffer]:
-    """The answer to a read of the attributes or the content of an inode in the trash."""
+    """Answer a read of the attributes or the content of an inode in the trash."""
     if isinstance(request, meta.GetAttributes):
         return meta.Node(attributes), b""
     if attributes.kind is Kind.DIRECTORY:
@@ -72,7 +72,7 @@ def _xattrs(
 
 
 def inode_there(state: State, where: Bin, number: int) -> Inode:
-    """An inode in a bin. STALE_HANDLE: it is not there."""
+    """An inode in a bin. STALE_HANDLE: the bin does not contain it."""
     found = state.tables.trash.bins.inode(where, number)
     if found is None:
         raise TideError(Code.STALE_HANDLE, f"inode {number} is not in the trash")
@@ -112,7 +112,7 @@ def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirector
 
 
 def entries_of_bins(tables: Tables, volume: int, cookie: int) -> Iterator[meta.DirectoryEntry]:
-    """The bins of a volume behind a cookie. A bin yields its name to an hour of the tree."""
+    """The bins of a volume after a cookie. A bin is renamed if the tree has the same hour."""
     top = tables.trash.tree.top(volume)
     for one in tables.trash.bins.living:
         is_wanted = one.volume == volume and FIRST_COOKIE + one.epoch > cookie

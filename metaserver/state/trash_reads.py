@@ -25,14 +25,15 @@ from .tables.dentries import printable
 from .tables.trash_records import TrashDirectory
 
 INDEXED_AT_ONCE = 100
-"""So many entries with two names each fit into the 64 KiB of an extended attribute."""
+"""This number of entries, with two names each, fits into the 64 KiB of an extended attribute."""
 _HOUR_COOKIES = 1 << 56
-"""In a top directory the hours of the tree follow the bins, whose cookies are log indexes."""
+"""In a top directory, the tree's hourly directories follow the bins, whose cookies are log
+indexes."""
 
 
 def is_trash(state: State, request: meta.Lookup) -> bool:
-    """Whether a name is that of a volume's trash, which is not empty. A real ``.trash`` takes
-    precedence, and the trash has its other name then."""
+    """Whether a lookup names a volume's trash, and the trash is not empty. A real ``.trash`` takes
+    precedence, and the trash then has its alternative name."""
     volume = request.parent
     if not 0 < volume <= NUMBER_MAX or state.resolve(volume, request.name):
         return False
@@ -44,13 +45,13 @@ def is_trash(state: State, request: meta.Lookup) -> bool:
 
 
 def look_up_trash(state: State, request: meta.Lookup) -> meta.Entry:
-    """The directory with all hours of a volume."""
+    """Look up the parent of a volume's hourly directories."""
     volume = request.parent
     return meta.Entry(trash_view.of_top(state.tables, volume), state.attributes(volume))
 
 
 def read_trash(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
-    """The answer to a read of the inode with this number."""
+    """Answer a read of an inode in the trash."""
     tables, (view, own) = state.tables, split(number)
     if view == TRASH:
         attributes = trash_view.of_top(tables, own)

@@ -1,4 +1,4 @@
-"""What the check of a limited machine's rights needs to know of the trash. Pure."""
+"""Lookups in the trash for the permission checks of machines with limited access. Pure."""
 
 from collections.abc import Callable
 from itertools import islice
@@ -54,8 +54,8 @@ def inode_named(tables: Tables, number: int, name: bytes) -> Inode | None:
 def volume_reached(
     tables: Tables, number: int, may_search: MaySearch, owns: Callable[[Inode], bool]
 ) -> int:
-    """The volume from whose root a path leads to an inode in the trash; 0: none does. The caller
-    checks the way to that root, and through it."""
+    """The volume from whose root a path leads to an inode in the trash; 0: there is no path. The
+    caller checks the path to and through that root."""
     view, own = split(number)
     tree = tables.trash.tree
     if view == TRASH:

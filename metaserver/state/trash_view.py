@@ -13,13 +13,13 @@ OWNER_ONLY = 0o700
 
 
 def is_in_tree(tables: Tables, number: int) -> bool:
-    """Whether a number in the trash is one of the tree, and not of a top directory or a bin."""
+    """Whether an inode number in the trash belongs to the tree, not to a top directory or a bin."""
     view = split(number)[0]
     return view >= TRASH_FILES and tables.trash.bins.numbered(view) is None
 
 
 def directory_at(tables: Tables, number: int) -> TrashDirectory:
-    """The directory with a number that a client has. NOT_A_DIRECTORY, STALE_HANDLE."""
+    """The directory with this client-visible inode number. NOT_A_DIRECTORY, STALE_HANDLE."""
     view, own = split(number)
     if view == TRASH_FILES:
         raise TideError(Code.NOT_A_DIRECTORY, f"inode {number}")
@@ -44,7 +44,7 @@ def attributes_at(tables: Tables, number: int) -> Attributes:
 
 
 def of_directory(tables: Tables, directory: TrashDirectory) -> Attributes:
-    """Its ctime is the time of its deletion."""
+    """The attributes of a directory in the trash. Its ctime is the time of its deletion."""
     if directory.hour == TOP:
         return of_top(tables, directory.volume)
     return Attributes(
@@ -58,8 +58,8 @@ def of_directory(tables: Tables, directory: TrashDirectory) -> Attributes:
 
 
 def of_top(tables: Tables, volume: int) -> Attributes:
-    """``.trash`` has the permissions of the volume's root. Hours come and go without a change of
-    that inode, so its version is the index of the log."""
+    """The attributes of ``.trash``, with the permissions of the volume's root. Hourly directories
+    are added and purged without a change of that inode, so the version is the applied index."""
     top = tables.trash.tree.top(volume)
     count = sum(one.volume == volume for one in tables.trash.bins.living)
     count += 0 if top is None else top.entries
@@ -75,8 +75,8 @@ def of_top(tables: Tables, volume: int) -> Attributes:
 
 
 def _of_file(tables: Tables, number: int) -> Attributes:
-    """Its ctime is the time of its deletion. A file that has changed since then, through another
-    name or while it was open, is shown to its owner only."""
+    """The attributes of a file in the trash. Its ctime is the time of its deletion. If the file has
+    changed since, through another name or while it was open, only its owner has access."""
     tree = tables.trash.tree
     inode, deleted = tables.inodes.get(number), tree.deleted(number)
     if inode is None or deleted is None:

@@ -18,7 +18,7 @@ UNREPORTED_MAX = 500
 
 
 def get_names(state: State, request: GetNames) -> NamesOfInodes:
-    """See the request."""
+    """Answer ``GetNames``."""
     check_migrated(state.tables)
     inodes = request.inodes[:NAMES_MAX]
     if not all(0 <= one <= keys.NUMBER_MAX for one in (*inodes, request.directory, request.cookie)):

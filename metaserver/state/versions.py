@@ -1,48 +1,48 @@
-"""The cluster version: the rules by which entries of the log are applied.
+"""The cluster version: the rules by which log entries are applied.
 
-Members of one group may run different releases during an upgrade, and must still have the same
-bytes. So each change of what ``State.apply`` does depends on the version in ``Totals``. An entry of
-the log raises it (``RaiseVersion``) when all members have reported that they know the new rules
-(``upgrade.py``). etcd has a cluster version for the same purpose.
+Members of one group may run different releases during an upgrade, and must still have identical
+states. So each change of what ``State.apply`` does depends on the version in ``Totals``. A log
+entry raises the version (``RaiseVersion``) when all members have reported that they support the new
+rules (``upgrade.py``). etcd has a cluster version for the same purpose.
 
-| version | from then on |
+| version | rules in force |
 |---|---|
-| 0 | the first release |
-| 1, 2, 3 | the rules below that have this number |
+| 0 | those of release 0.1 |
+| 1, 2, 3 | in addition, the rules below that have this number |
 """
 
 NEWEST = 3
-"""The newest version whose rules this release knows."""
+"""The newest version that this release supports."""
 
 WALL_TIMES = 1
-"""Entries have the time of day beside the cluster's own time (``timestamps.py``)."""
+"""Entries carry the wall-clock time as well as the cluster time (``timestamps.py``)."""
 ERROR_CODES_ONLY = 1
-"""The reply cache has the codes of errors without their texts, and replies without last fields that
-have their defaults (``tables/sessions.py``). Version 0 caches the texts as well, so the texts of
-errors and the names of requests in them must not change as long as a group may be at version 0."""
+"""The reply cache stores error codes without their texts, and replies without trailing default
+fields (``tables/sessions.py``). Version 0 caches the texts as well, so the texts of errors and the
+names of requests in them must not change as long as a group may be at version 0."""
 LOGS_KEPT_WITH_SESSION = 1
-"""The modification logs of a session are kept as long as it lives, and for a day after that."""
+"""The write-back logs of a session are retained until a day after the session ends."""
 NO_FUTURE_ATIMES = 1
 """An atime in the future, from a client with a wrong clock, is replaced by the next one."""
 TIMEOUT_IN_HEARTBEATS = 1
-"""Members report in heartbeats for how long they protect a leader's lease."""
+"""Members report in heartbeat replies how long they protect the leader lease."""
 BOUNDED_DELETION = 1
 """One entry deletes a bounded number of chunks. If there are more, they are detached, and later
 entries delete them."""
 
 ACCESS = 2
-"""The state says who may use the cluster."""
+"""The state records which machines may use the cluster."""
 CORRECTIONS = 2
-"""What a check finds wrong can be corrected."""
+"""The findings of the state check can be repaired."""
 SNAPSHOTS = 2
-"""There are snapshots, and a trash."""
+"""Snapshots and the trash are available."""
 DRAINING = 2
-"""The state says which chunkservers are to be emptied, and chunkservers can be forgotten."""
+"""The state records which chunkservers are being drained, and chunkservers can be removed."""
 
 BACK_REFERENCES = 3
-"""Each inode refers back to its names, and usage is counted for each directory and each owner. A
-migration adds these records (``operations/migration.py``). Features that need them begin with its
-end: ``Totals.migrated_index``."""
+"""Each inode has back references to its names, and usage is counted for each directory and each
+owner. A migration adds these records (``operations/migration.py``). Features that need them are
+available once it is complete: ``Totals.migrated_index``."""
 CLUSTER_SETTINGS = 3
 """The cluster's replica count can be changed, and servers can be in maintenance."""
 AUTHORITY_REPLACEMENT = 3

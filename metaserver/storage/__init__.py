@@ -1,1 +1,1 @@
-"""What a metaserver keeps on disk: log, hard state, checkpoints, recovery."""
+"""The on-disk storage of a metaserver: log, hard state, checkpoints, recovery."""

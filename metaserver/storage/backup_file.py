@@ -27,7 +27,7 @@ Pairs = list[tuple[bytes, bytes]]
 
 
 class BackupHeader(Message):
-    """The cluster, the time of day when the backup began, and the metaservers at that time."""
+    """The cluster, the wall-clock time when the backup began, and the metaservers at that time."""
 
     cluster: str
     created_ns: int
@@ -49,7 +49,7 @@ class BackupWriter:
         self._write_frame(BackupPiece(list(pairs)))
 
     async def finish(self) -> None:
-        """Append the end. The file is on stable storage when this returns."""
+        """Append the trailer. The file is on stable storage when this returns."""
         self._write(_NUMBER.pack(0))
         self._write(self._digest.digest())
         await self._file.sync()
@@ -65,7 +65,7 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads a file once: ``header``, then ``pieces``. All errors are CORRUPT, with the ``name``."""
+    """Reads a file once: ``header``, then ``pieces``. All errors are CORRUPT, and name the file."""
 
     def __init__(self, file: File, name: str) -> None:
         self._file = file
@@ -106,10 +106,10 @@ class BackupReader:
         if await self._read(_DIGEST_BYTES) != expected:
             raise self._damaged("it does not match its checksum")
         if self.offset != self.size_bytes:
-            raise self._damaged("there are bytes behind its end")
+            raise self._damaged("there are bytes after its end")
 
     async def _read_frame(self) -> bytes:
-        """Empty at the end."""
+        """Read the body of the next frame; empty at the end of the file."""
         start = self.offset
         (length,) = _NUMBER.unpack(await self._read(_NUMBER.size))
         if not length:

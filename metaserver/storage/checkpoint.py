@@ -1,14 +1,14 @@
-"""Checkpoints: copies of the state on stable storage. Recovery replays the log from there.
+"""Checkpoints: copies of the state on stable storage, from which recovery replays the log.
 
 Each is a directory with the copy and a manifest, which has its index, term and checksum. The last
-two are kept, and the log from the older one on, so a damaged newer one costs only time. If there is
-no room for a third one, the older is removed before the next is made.
+two are retained, with the log from the older one on, so a damaged newer checkpoint costs only time.
+If there is no space for a third, the older is removed before the next is created.
 
-Increments beside the copy have what has changed since (``increment.py``). They save replaying the
-log, and nothing depends on them.
+Increments beside the copy hold later changes (``increment.py``). They only shorten the replay of
+the log, and are never required.
 
-A checkpoint that was *received* from the leader is marked so until it is installed. Only a received
-one may be ahead of this member's own log.
+A checkpoint from the leader is marked as *received* until it is installed. Only a received
+checkpoint may be ahead of this member's log.
 """
 
 import logging
@@ -38,7 +38,7 @@ _MANIFEST = "manifest"
 _INCREMENT = "changes-"
 _FORMAT = 2
 _FORMATS_READ = (1, 2)
-"""Format 1 ended before ``received``, and its state could be a little later than its index."""
+"""Format 1 lacks ``received``, and its state may be slightly later than its index."""
 _CHECKSUM_BYTES = 8
 _PIECE_BYTES = 4 * MIB
 
@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 
 
 class Manifest(Message):
-    """What a checkpoint holds: the state when the entry ``index``, of ``term``, was applied."""
+    """Describes a checkpoint: the state after the entry ``index``, of ``term``, was applied."""
 
     format: int
     cluster: str
@@ -58,23 +58,23 @@ class Manifest(Message):
 
 
 class Checkpoint(NamedTuple):
-    """A checkpoint with a good manifest. ``verify`` tells whether its state is good, too."""
+    """A checkpoint with a valid manifest. ``verify`` checks its state."""
 
     directory: str
     manifest: Manifest
 
     @property
     def state_path(self) -> str:
-        """For ``Stores.open_copy``."""
+        """The path of the state file, for ``Stores.open_copy``."""
         return f"{self.directory}/{STATE}"
 
 
 class _Noted(NamedTuple):
-    """The checkpoint that a store was last copied to, and what has changed in it since."""
+    """The last checkpoint of a store, and the keys that have changed since."""
 
     directory: str
     until: int
-    """Up to this entry the checkpoint has everything, with its increments."""
+    """The last entry that the checkpoint and its increments cover."""
     changed: ChangedKeys
 
 
@@ -87,8 +87,8 @@ class Checkpoints:
         self._noted: _Noted | None = None
 
     async def found(self) -> list[Checkpoint]:
-        """Those with a good manifest, the newest first. The others are named in the program's
-        log."""
+        """Return the checkpoints with a valid manifest, the newest first. Log a warning for
+        others."""
         if not self._disk.exists(DIRECTORY):
             return []
         checkpoints: list[Checkpoint] = []
@@ -116,11 +116,11 @@ class Checkpoints:
         if manifest.format not in _FORMATS_READ:
             raise TideError(Code.NOT_SUPPORTED, f"{path} is in format {manifest.format}")
         if manifest.cluster != self._cluster:
-            raise TideError(Code.FOREIGN_FOLDER, f"{path} is of cluster {manifest.cluster}")
+            raise TideError(Code.FOREIGN_FOLDER, f"{path} belongs to cluster {manifest.cluster}")
         return manifest
 
     async def verify(self, checkpoint: Checkpoint, *, on_device: bool = False) -> None:
-        """Read the whole copy; CORRUPT names the file when it is not what was written.
+        """Read the whole copy. CORRUPT, naming the file, if it does not match its checksum.
 
         ``on_device``: read from the device, not from the page cache.
         """
@@ -138,10 +138,10 @@ class Checkpoints:
             )
 
     async def make(self, store: Store, index: int, term: int) -> int:
-        """Make a checkpoint of the state, which has applied ``index`` and is committed.
+        """Create a checkpoint of the state, which has applied ``index`` and is committed.
 
-        It is on stable storage when this returns. The answer is an index: the log is still needed
-        from the next record on. TideError: no checkpoint was made, and nothing has changed.
+        It is on stable storage when this returns. Returns the index after which the log is still
+        needed. TideError: no checkpoint was created, and nothing has changed.
         """
         self._noted = None
         self._disk.make_directory(DIRECTORY)
@@ -149,7 +149,7 @@ class Checkpoints:
             self._disk.remove(_NEW)
         self._disk.make_directory(_NEW)
         try:
-            # No await before this one: the copy begins at once, so it is of ``index``.
+            # No await before this point: the copy starts immediately, so it is at ``index``.
             store.changed.take()
             await store.copy_to(f"{_NEW}/{STATE}")
             length, digest = await self._sync_copy(_NEW)
@@ -173,9 +173,9 @@ class Checkpoints:
             file.close()
 
     async def add_changes(self, store: Store, index: int, term: int) -> bool:
-        """Add to the newest checkpoint what has changed since, as ``make`` copies everything.
+        """Add an increment to the newest checkpoint, instead of a full copy as in ``make``.
 
-        False: that is not known, and nothing was done. TideError: nothing was added.
+        False: the changed keys are unknown, and nothing was done. TideError: nothing was added.
         """
         noted, self._noted = self._noted, None
         if noted is None or store.changed is not noted.changed:
@@ -185,15 +185,15 @@ class Checkpoints:
             return False
         header = Header(INCREMENT_FORMAT, self._cluster, noted.until, index, term)
         path = f"{noted.directory}/{_INCREMENT}{index:020d}"
-        with store.pairs(keys) as pairs:  # no await before this: they are of ``index``
+        with store.pairs(keys) as pairs:  # no await before this: the values are at ``index``
             await store.check()
             await write_increment(self._disk, path, header, pairs)
         self._noted = noted._replace(until=index)
         return True
 
     async def restore(self, stores: Stores, checkpoint: Checkpoint, last_index: int) -> Store:
-        """A new working copy with the state of a checkpoint that was verified, and of its
-        increments, but not behind ``last_index``."""
+        """Create a working copy from a verified checkpoint and its increments up to
+        ``last_index``."""
         increments = await self._increments(checkpoint, last_index)
         store = await stores.open_copy(checkpoint.state_path, increments)
         store.changed.take()
@@ -202,7 +202,7 @@ class Checkpoints:
         return store
 
     async def _increments(self, checkpoint: Checkpoint, last_index: int) -> list[Increment]:
-        """Those that are good, and continue one another."""
+        """Return the increments that are valid and consecutive."""
         found: list[Increment] = []
         index = checkpoint.manifest.index
         for name in self._disk.names(checkpoint.directory):
@@ -223,9 +223,10 @@ class Checkpoints:
         return found
 
     async def drop_spare(self) -> int:
-        """Keep only the newest good one, to free space. The answer is that of ``make``.
+        """Free space by retaining only the newest valid checkpoint. Returns an index, as ``make``
+        does.
 
-        All are kept while a received one waits to be installed.
+        All checkpoints are retained while a received one waits to be installed.
         """
         kept = await self.found()
         if not any(checkpoint.manifest.received for checkpoint in kept):
@@ -248,10 +249,10 @@ class Checkpoints:
     async def adopt(
         self, directory: str, *, index: int, term: int, length: int, checksum: int
     ) -> Checkpoint:
-        """Make a checkpoint of a directory with a `state` that came from the leader, and was
-        verified and synced. A crash before the end leaves the directory where it was.
+        """Turn a directory into a checkpoint. Its `state` came from the leader, and was verified
+        and synced. A crash before the end leaves the directory where it was.
 
-        ``Driver.install`` installs it next; after a crash, recovery does.
+        ``Driver.install`` installs the checkpoint next; after a crash, recovery does.
         """
         self._disk.make_directory(DIRECTORY)
         manifest = Manifest(_FORMAT, self._cluster, index, term, length, checksum, received=True)
@@ -266,8 +267,7 @@ class Checkpoints:
     async def update_manifest(
         self, checkpoint: Checkpoint, index: int, term: int, *, received: bool
     ) -> Checkpoint:
-        """Write into the manifest what a received checkpoint holds, and whether it must be
-        installed."""
+        """Update the position of a received checkpoint, and whether it must still be installed."""
         manifest = msgspec.structs.replace(
             checkpoint.manifest, format=_FORMAT, index=index, term=term, received=received
         )
@@ -278,7 +278,7 @@ class Checkpoints:
     async def _put_in_place(self, made: str, index: int) -> str:
         """Give a complete checkpoint its final name."""
         await self._disk.sync_directory(DIRECTORY)
-        await self._disk.sync_directory("")  # it has the name of FOLDER itself
+        await self._disk.sync_directory("")  # the data directory has the entry of DIRECTORY
         directory = f"{DIRECTORY}/{index:020d}"
         if self._disk.exists(directory):
             self._disk.remove(directory)
@@ -292,8 +292,9 @@ class Checkpoints:
         await replace_file(self._disk, f"{directory}/{_MANIFEST}", [digest, packed])
 
     async def _keep(self, kept: Sequence[Checkpoint]) -> int:
-        """Remove all others. The answer is the index of the oldest kept."""
-        if not self._disk.exists(DIRECTORY):  # before the first one
+        """Remove all checkpoints except ``kept``, and return the index of the oldest retained
+        one."""
+        if not self._disk.exists(DIRECTORY):  # before the first checkpoint
             return 0
         directories = {checkpoint.directory for checkpoint in kept}
         for name in self._disk.names(DIRECTORY):
@@ -303,7 +304,7 @@ class Checkpoints:
         return min((checkpoint.manifest.index for checkpoint in kept), default=0)
 
     async def _remove_old(self, directory: str) -> None:
-        """Rename it first, so that a half removed one is never taken for a checkpoint."""
+        """Remove a checkpoint. It is renamed first, so that a partly removed one is never used."""
         if directory != _OLD:
             if self._disk.exists(_OLD):
                 await self._disk.remove_large(_OLD)

@@ -1,7 +1,7 @@
-"""The metaserver's data directory: formatted once and on purpose, to found a group or to join one.
+"""The metaserver's data directory, which is formatted once, explicitly, to found or join a group.
 
-A metaserver never starts on a directory that is not formatted. Otherwise a member whose disk was
-lost would vote a second time in a term, and break the promises that it had made.
+A metaserver never starts on an unformatted directory. Otherwise a member whose disk was lost could
+vote twice in a term, and would lack records that it had acknowledged.
 """
 
 from collections.abc import Sequence
@@ -26,12 +26,12 @@ _JOINING = "joining"
 async def format_directory(
     disk: Disk, identity: Identity, directory: str, founders: Sequence[ServerPlace] | None
 ) -> bool:
-    """Prepare an empty directory for one of the ``founders`` of a new group. None: to join a group.
+    """Format an empty directory for one of the ``founders`` of a new group; None: to join a group.
 
-    It is durable when this returns; a crash before leaves a directory that can be formatted again.
-    The answer is False when the directory was already formatted in the same way. FOREIGN_FOLDER, in
-    words, when it was formatted in another way, or holds other things. ``directory`` is its name in
-    messages.
+    The result is durable when this returns; an earlier crash leaves a directory that can be
+    formatted again. Returns False if the directory was already formatted in the same way.
+    FOREIGN_FOLDER if it was formatted differently, or contains other files. ``directory`` is its
+    name in messages.
     """
     found = await read_identity(disk, identity, directory)
     if found is not None:
@@ -49,18 +49,18 @@ async def format_directory(
 async def write_identity(
     disk: Disk, identity: Identity, founders: Sequence[ServerPlace] | None
 ) -> None:
-    """The last step of formatting a directory."""
+    """Write the identity file, which is the last step of formatting a directory."""
     await make_ours(disk, identity, _lines(founders))
 
 
 async def open_directory(
     disk: Disk, identity: Identity, directory: str, own: ServerPlace
 ) -> Configuration:
-    """The founding configuration of a formatted directory. It has no voters when the server is to
-    join a group.
+    """Return the founding configuration of a formatted directory. It has no voters if the server is
+    to join a group.
 
-    ``own`` is the place of this server, which a directory of the release without groups does not
-    have. FOREIGN_FOLDER, with the remedy, when the directory is not formatted.
+    ``own`` is the address of this server, which a directory from the release without groups does
+    not record. FOREIGN_FOLDER, with the remedy, if the directory is not formatted.
     """
     found = await read_identity(disk, identity, directory)
     if found is None:
@@ -70,14 +70,14 @@ async def open_directory(
             Code.FOREIGN_FOLDER,
             f"{directory} is not formatted. For a new cluster: `tidefs metaserver --format`, once"
             " for each of its metaservers. If its disk was lost, this server must not come back:"
-            " `tidefs cluster replace` puts a new one in its place",
+            " `tidefs cluster replace` replaces it with a new member",
         )
     founders = _founders_in(found, directory, own)
     if not _is_old(found) and not disk.exists(HARD_STATE):
         raise TideError(
             Code.CORRUPT,
             f"{directory}/{HARD_STATE} is missing: this server does not know how it voted."
-            " Restore the file, or have a new member take its place: `tidefs cluster replace`",
+            " Restore the file, or replace this member: `tidefs cluster replace`",
         )
     return configuration_of(founders or [])
 
@@ -110,8 +110,8 @@ def _lines(founders: Sequence[ServerPlace] | None) -> list[str]:
 def _founders_in(
     found: dict[str, Any], directory: str, own: ServerPlace
 ) -> Sequence[ServerPlace] | None:
-    """None: the directory was formatted to join a group. CORRUPT when the file is not what was
-    written."""
+    """Return the founders in an identity file; None: the directory was formatted to join a group.
+    CORRUPT if the file is damaged."""
     if _JOINING in found:
         return None
     if _is_old(found):
@@ -126,12 +126,12 @@ def _founders_in(
 
 
 def _is_old(found: dict[str, Any]) -> bool:
-    """Whether it was made by the release without groups, which wrote neither key."""
+    """Whether an identity file is from the release without groups, which wrote neither key."""
     return _JOINING not in found and _FOUNDERS not in found
 
 
 def _ids(founders: Sequence[ServerPlace] | None) -> list[int] | None:
-    """Their ids. Their places may have changed since."""
+    """The ids of the founders. Their addresses may have changed since."""
     return None if founders is None else sorted(place.server for place in founders)
 
 
@@ -149,5 +149,5 @@ def _formatted_already(
     return TideError(
         Code.FOREIGN_FOLDER,
         f"{directory} was formatted already, {what}, for metaserver"
-        f" {server_name(ServerId(identity.server))}: start it as it is, or name an empty folder",
+        f" {server_name(ServerId(identity.server))}: start it as it is, or name an empty directory",
     )

@@ -1,15 +1,15 @@
-"""A KeyValue that is read at length, beside what else the process does. Read only."""
+"""A read-only KeyValue for long scans, which pauses regularly for the rest of the process."""
 
 from collections.abc import Callable, Iterator
 
 from ..state.kv import KeyValue
 
 ROWS_AT_ONCE = 100
-"""Some 0.5 ms of the check of a state."""
+"""About 0.5 ms of the state check."""
 
 
 class Examined:
-    """The state at one moment. ``pause`` is called regularly, and may end it with an exception."""
+    """The state at one moment. ``pause`` is called regularly, and may abort a scan by raising."""
 
     def __init__(self, kv: KeyValue, total: int, pause: Callable[[], None]) -> None:
         self._get = kv.get
@@ -17,9 +17,9 @@ class Examined:
         self._pause = pause
         self._left = ROWS_AT_ONCE
         self.rows = 0
-        """How many were read by scans."""
+        """The number of rows that scans have read."""
         self.total = total
-        """About how many there are."""
+        """The approximate number of rows in the state."""
 
     def get(self, key: bytes) -> bytes | None:
         return self._get(key)
@@ -34,7 +34,7 @@ class Examined:
             yield row
 
     def put(self, key: bytes, value: bytes) -> None:
-        raise AssertionError("what is examined is not changed")
+        raise AssertionError("this view is read-only")
 
     def delete(self, key: bytes) -> bool:
-        raise AssertionError("what is examined is not changed")
+        raise AssertionError("this view is read-only")

@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 
 async def mark_fenced(disk: Disk, directory: str, cause: str) -> TideError:
-    """Write the mark; returns the error with which the server ends."""
+    """Write the mark, and return the error with which the server exits."""
     try:
         await replace_file(disk, PATH, [f"{cause}\n".encode()])
     except TideError as error:
@@ -22,7 +22,7 @@ async def mark_fenced(disk: Disk, directory: str, cause: str) -> TideError:
 
 
 async def check_not_fenced(disk: Disk) -> None:
-    """FOREIGN_FOLDER, with cause and remedy, if the directory has the mark."""
+    """Raise FOREIGN_FOLDER, with cause and remedy, if the directory has the mark."""
     if not disk.exists(PATH):
         return
     file = disk.open(PATH)

@@ -2,7 +2,7 @@
 
 The new state is built in a scratch store, and becomes a *received* checkpoint by one rename. Before
 that rename the directory is unchanged; after it, any start installs the checkpoint
-(``recovery.py``), and only then takes the new term. So the old group never learns that term.
+(``recovery.py``), and only then adopts the new term. So the old group never learns that term.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ _COMMIT_PAIRS = 20_000
 
 
 async def clear_scratch(disk: Disk) -> None:
-    """Make an empty scratch directory. It stays in place meanwhile, because it marks an interrupted
-    restoration."""
+    """Create or empty the scratch directory. It is not removed meanwhile, because it marks an
+    interrupted restoration."""
     disk.make_directory(SCRATCH)
     await disk.sync_directory("")
     for name in disk.names(SCRATCH):
@@ -98,7 +98,8 @@ async def found_group(
 
 
 def check_vacant(disk: Disk, directory: str) -> None:
-    """FOREIGN_FOLDER unless the directory is empty, or has only an interrupted restoration."""
+    """Raise FOREIGN_FOLDER unless the directory is empty, or has only an interrupted
+    restoration."""
     if disk.exists(IDENTITY):
         raise TideError(
             Code.FOREIGN_FOLDER,

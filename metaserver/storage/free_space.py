@@ -1,6 +1,6 @@
-"""Free space for the metadata: changes are refused before the disk is full, never half way.
+"""Guards the free space for the metadata: a change is refused whole, before the disk is full.
 
-A reserve is kept for changes that free space (deleting) and for checkpoints.
+A reserve remains for changes that free space (deletions) and for checkpoints.
 """
 
 from ...fs.errors import Code, TideError
@@ -33,8 +33,8 @@ _FREES_SPACE = (
     RemoveXattr,
     Unlock,
     Withdraw,
-    # Its changes are done for the applications of its client, which stops acknowledging more
-    # changes when it learns of the full disk.
+    # The client has already acknowledged these changes to applications. It stops acknowledging
+    # further changes when it learns of the full disk.
     Reintegrate,
     Reap,
     ReleaseBudgets,
@@ -50,15 +50,15 @@ _FREES_SPACE = (
 )
 
 _ENDS_SESSION = (DoubtChunks, EndSession)
-"""Never refused here: readers wait for what a dead client holds. They are few, as no session
-begins meanwhile, and mostly fit into what the log has allocated."""
+"""Never refused here: readers wait for the leases of a dead client. These requests are few, as no
+session starts meanwhile, and mostly fit into the space that the log has allocated."""
 
 
 class SpaceGuard:
     """Checks the free space regularly, and refuses changes in time."""
 
     def __init__(self, disk: Disk, clock: Clock, directory: str) -> None:
-        """``directory``: the name of the data directory in messages to people."""
+        """``directory``: the name of the data directory in messages."""
         self._disk = disk
         self._clock = clock
         self._directory = directory
@@ -74,7 +74,7 @@ class SpaceGuard:
         return self._space
 
     def check(self, request: Message) -> None:
-        """NO_SPACE, naming the directory and how much is missing, when ``request`` must wait."""
+        """Raise NO_SPACE, naming the directory and the shortfall, if ``request`` must wait."""
         space = self.space()
         if space.spare_bytes >= 0 or isinstance(request, _ENDS_SESSION):
             return
@@ -84,7 +84,7 @@ class SpaceGuard:
 
     @property
     def nearly_full(self) -> str:
-        """A warning for a person, before anything is refused."""
+        """The warning that is shown before any change is refused."""
         space = self.space()
         return (
             f"the disk with the metadata ({self._directory}) is nearly full:"
@@ -93,11 +93,11 @@ class SpaceGuard:
         )
 
     def sentence(self, missing_bytes: int) -> str:
-        """For a person: what is full and how much would help."""
+        """Return the message that says which disk is full and how much space to free."""
         missing_mib = -(-missing_bytes // MIB)
         return (
             f"the disk with the metadata ({self._directory}) is full: "
-            f"free {missing_mib} MiB on it, or move the folder to a larger one"
+            f"free {missing_mib} MiB on it, or move the data directory to a larger one"
         )
 
 

@@ -1,13 +1,14 @@
-"""Term and vote on disk (Raft's persistent state): two slots, written in turn and in place. So a
-write needs no free space on file systems that write in place, too (ext4, XFS; btrfs, ZFS and
+"""Stores term and vote (Raft's persistent state) in two slots, written alternately in place.
+
+So a write needs no free space on file systems that also write in place (ext4, XFS; btrfs, ZFS and
 bcachefs copy on write).
 
-The newer valid slot counts. The other one may be torn by a crash while it was written: then the
-write did not end, and no other member was told of it. It may also have been damaged after it was
-written: then this server made a promise that it does not know any more, and could vote twice in a
-term. So each slot has the checksum that its write found in the other one. A slot that cannot be
-read is accepted as torn only while that checksum is still at its end, because a write puts the
-checksum down last.
+The newer valid slot is current. The other slot may have been torn by a crash during a write: then
+the write did not complete, and no other member has learnt of it. The slot may also have been
+damaged after it was written: then this server has lost a vote that it cast, and could vote twice in
+a term. To tell the cases apart, each slot stores the checksum that the other slot had at the time
+of writing. An unreadable slot is accepted as torn only while that checksum is still at its end,
+because a write stores the checksum last.
 """
 
 import struct
@@ -36,8 +37,7 @@ _OLD = struct.Struct("<8sQQ")  # magic and format, term, vote
 
 _REMEDY = (
     "this server does not know how it voted. Restore the file from a copy of this moment,"
-    " or, when the rest of its group is well, have a new member take its place: tidefs cluster"
-    " replace"
+    " or, if the rest of its group is healthy, replace this member: tidefs cluster replace"
 )
 
 
@@ -59,7 +59,7 @@ def _pack(sequence: int, state: HardState, other_checksum: int) -> bytes:
 
 
 def _unpack(data: bytes) -> _Slot | None:
-    """None when it does not match its checksum."""
+    """Decode a slot; None if it does not match its checksum."""
     if len(data) < SLOT_BYTES:
         return None
     magic, sequence, term, vote, other_checksum = _SLOT.unpack_from(data, 0)
@@ -92,7 +92,7 @@ class HardStateFile:
                 file = disk.open(PATH)
                 data = await file.read(0, _FILE_BYTES)
             current = _current([data[at : at + SLOT_BYTES] for at in SLOT_OFFSETS])
-            # Written again: a killed process may not have synced it, or its sync failed
+            # Write it again: a killed process may not have synced it, or its sync may have failed
             # (``File.sync``).
             file.write(0, [data])
             await file.sync()
@@ -103,14 +103,14 @@ class HardStateFile:
 
     @property
     def state(self) -> HardState:
-        """The latest stored one."""
+        """The latest stored hard state."""
         return self._current.state
 
     async def store(self, state: HardState) -> None:
-        """Put ``state`` on stable storage. A crash leaves the old one or the new one.
+        """Put ``state`` on stable storage. A crash leaves the old state or the new state.
 
-        NO_SPACE: it is unknown which of them is there. It must be stored, when there is room,
-        before this member sends anything.
+        NO_SPACE: it is unknown which of them is stored. The call must be repeated, once there is
+        space, before this member sends anything.
         """
         before = self._current
         packed = _pack(before.sequence + 1, state, before.checksum)
@@ -118,7 +118,7 @@ class HardStateFile:
             self._file.write(SLOT_OFFSETS[(before.sequence + 1) % 2], [packed])
             await self._file.sync()
         except TideError as error:
-            if error.code is Code.NO_SPACE:  # a failed sync spoils an open file
+            if error.code is Code.NO_SPACE:  # a failed sync makes an open file unusable
                 self._file.close()
                 self._file = self._disk.open(PATH)
             raise
@@ -132,7 +132,7 @@ class HardStateFile:
 
 
 def _current(slots: Sequence[bytes]) -> _Slot:
-    """The slot that counts."""
+    """Return the current slot. CORRUPT if the slots are damaged."""
     found = [_unpack(data) for data in slots]
     whole = sorted(slot for slot in found if slot is not None)
     if not whole:
@@ -152,7 +152,8 @@ def _is_torn(data: bytes, other: _Slot) -> bool:
     """Whether an invalid slot is what a crash leaves of an unfinished write.
 
     The bytes of a write reach the disk from the first to the last, or sector by sector (a slot lies
-    in one). So the end of a torn slot is the old one, unless all but the last bytes arrived.
+    within one sector). So a torn slot still ends with its old bytes, unless all but the last bytes
+    arrived.
     """
     if len(data) < SLOT_BYTES:
         return False
@@ -166,7 +167,7 @@ def _is_torn(data: bytes, other: _Slot) -> bool:
 async def _create(disk: Disk, state: HardState) -> None:
     """Create the file, or replace the old one.
 
-    All of it is written: thereby the file system allocates the blocks of both slots.
+    The whole file is written, so that the file system allocates the blocks of both slots.
     """
     start = SLOT_OFFSETS[1]
     slot = _pack(1, state, 0).ljust(_FILE_BYTES - start, b"\0")

@@ -1,8 +1,8 @@
-"""Incremental checkpoints: what has changed since a checkpoint, in files beside its copy.
+"""Incremental checkpoints: the changes since a checkpoint, in files beside its copy.
 
-Each has the keys that were written since the one before it, with their last values. So it costs
-what has changed, like a minor compaction in Bigtable (Chang et al. 2006, section 5.4). See
-``docs/formats.md``.
+Each increment has the keys that were written since the previous one, with their last values. So its
+cost is proportional to the changes, like a minor compaction in Bigtable (Chang et al. 2006, section
+5.4). See ``docs/formats.md``.
 """
 
 import struct
@@ -22,15 +22,15 @@ FORMAT = 1
 _FRAME = struct.Struct("<IQ")  # length of the body, checksum of the body
 _BLOCK_PAIRS = 256
 _BLOCK_BYTES = 256 * KIB
-"""A block ends behind so many pairs or bytes, which is less than a millisecond of work."""
+"""A block ends after this many pairs or bytes, which is less than a millisecond of work."""
 
 Pair = tuple[bytes, bytes | None]
-"""A key and its value. None: it was removed."""
+"""A key and its value. None: the key was removed."""
 P = TypeVar("P", bound=Pair)
 
 
 class Header(Message):
-    """An increment holds what the entries behind ``since`` and up to ``index`` have changed."""
+    """Describes an increment: the changes of the entries ``since + 1`` to ``index``."""
 
     format: int
     cluster: str
@@ -40,7 +40,7 @@ class Header(Message):
 
 
 class Increment:
-    """One that exists."""
+    """An existing increment file."""
 
     def __init__(self, disk: Disk, path: str, header: Header) -> None:
         self._disk = disk
@@ -48,8 +48,8 @@ class Increment:
         self.header = header
 
     async def read(self, use: Callable[[Sequence[Pair]], None]) -> None:
-        """Call ``use`` with all its pairs, a block at a time. CORRUPT, naming file and place: it is
-        not what was written."""
+        """Call ``use`` with all pairs, a block at a time. CORRUPT, naming file and offset, if the
+        file is damaged."""
         file = self._disk.open(self._path)
         try:
             _, offset = await _read_frame(file, self._path, 0)
@@ -63,7 +63,7 @@ class Increment:
 
 
 async def open_increment(disk: Disk, path: str) -> Increment:
-    """CORRUPT, NOT_SUPPORTED or MALFORMED: it cannot be used."""
+    """Open an increment. CORRUPT, NOT_SUPPORTED or MALFORMED if it cannot be used."""
     file = disk.open(path)
     try:
         fields, _ = await _read_frame(file, path, 0)
@@ -76,7 +76,7 @@ async def open_increment(disk: Disk, path: str) -> Increment:
 
 
 async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable[Pair]) -> None:
-    """It is on stable storage when this returns. TideError: there is none."""
+    """Write an increment to stable storage. TideError: none was created."""
     temporary = temporary_path(path)
     file = disk.open(temporary, create=True)
     try:
@@ -98,7 +98,7 @@ async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable
 
 
 def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:
-    """The pairs in lists that are neither long nor large."""
+    """Split the pairs into lists of bounded length and size."""
     block: list[P] = []
     size = 0
     for pair in pairs:
@@ -112,15 +112,15 @@ def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:
 
 
 def _write_frame(file: File, offset: int, value: object) -> int:
-    """Write it at ``offset``; the answer is the offset behind it."""
+    """Write a value at ``offset``, and return the offset after it."""
     body = pack(value)
-    # The offset is part of the checksum: a frame counts only where it was written.
+    # The offset is part of the checksum: a frame is valid only where it was written.
     file.write(offset, [_FRAME.pack(len(body), checksum(body, offset)), body])
     return offset + _FRAME.size + len(body)
 
 
 async def _read_frame(file: File, path: str, offset: int) -> tuple[Any, int]:
-    """The value at ``offset``, and the offset behind it."""
+    """Return the value at ``offset``, and the offset after it."""
     head = await file.read(offset, _FRAME.size)
     if len(head) == _FRAME.size:
         length, digest = _FRAME.unpack(head)

@@ -22,35 +22,35 @@ from .examined import Examined
 T = TypeVar("T")
 
 MAP_BYTES = (1 << 40, 1 << 37, 1 << 34, 1 << 31)
-"""The largest size of the state, in address space and not on disk. The first one is taken that the
-machine allows: processes have 2^39 bytes in all on some ARM kernels, less on RISC-V, or what
-`ulimit -v` says."""
+"""The maximum size of the state, in address space and not on disk. The first size that the machine
+allows is used: a process has 2^39 bytes in total on some ARM kernels, less on RISC-V, or the limit
+of `ulimit -v`."""
 COPIES_TRANSACTIONS = lmdb.version(subpatch=True)[3] > 0
-"""Whether a copy can be made of a given transaction, which needs py-lmdb's patch."""
+"""Whether a given transaction can be copied, which needs py-lmdb's patch."""
 META_PAGES = 2
 BYTES_FOR_A_KEY = 1024
-"""For so many bytes of the state one changed key is noted. With more of them a copy of everything
-costs hardly more."""
+"""One changed key is tracked for this many bytes of state. With more changed keys, a full copy
+costs little more than an increment."""
 KEYS_NOTED = 500_000
-"""And not more than these, which take some 50 MB."""
+"""The maximum number of tracked keys, which take about 50 MB."""
 KEYS_COMMITTED = 20_000
-"""So many changes are written at once: each commit writes the pages above them again."""
+"""The number of changes in one commit: each commit rewrites their ancestor pages."""
 PAIRS_AT_ONCE = 128
-"""The digest hashes so many without a pause: some 0.3 ms."""
+"""The number of pairs that the digest hashes between pauses: about 0.3 ms."""
 
 
 class LmdbKeyValue:
     """A KeyValue in its own directory. Nothing is ever synced: see ``store.py``."""
 
     def __init__(self, directory: str) -> None:
-        """CORRUPT, naming the directory, when LMDB does not recognise the files. NOT_SUPPORTED:
-        this machine, or this build of LMDB, cannot open any database."""
+        """Open the database. CORRUPT, naming the directory, if LMDB does not recognise the files.
+        NOT_SUPPORTED: this machine, or this build of LMDB, cannot open any database."""
         self._env = _open(directory)
         self._directory = directory
         self._copy: LmdbCopy | None = None
         self._changes: dict[bytes, bytes | None] = {}
         self.changed = ChangedKeys()
-        """What was committed."""
+        """The keys of the committed changes."""
         self._begin()
 
     def get(self, key: bytes) -> bytes | None:
@@ -96,7 +96,7 @@ class LmdbKeyValue:
         self._begin()
 
     def update(self, pairs: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Set the values of many keys, and commit now and then. None: remove the key."""
+        """Set the values of many keys, and commit at intervals. None: remove the key."""
         for key, value in pairs:
             if value is None:
                 self.delete(key)
@@ -107,13 +107,13 @@ class LmdbKeyValue:
 
     @contextmanager
     def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[tuple[bytes, bytes | None]]]:
-        """What these keys have now, in the committed data, whatever is committed later."""
+        """The committed values of these keys, unaffected by later commits."""
         with self._env.begin() as reading:
             yield ((key, reading.get(key)) for key in keys)
 
     @contextmanager
     def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        """All committed data as it is now, whatever is committed later."""
+        """All committed pairs, unaffected by later commits."""
         with self._env.begin() as reading, reading.cursor() as cursor:
             yield cursor.iternext()
 
@@ -128,7 +128,7 @@ class LmdbKeyValue:
         return int((META_PAGES + pages) * stat["psize"])
 
     def copy_of_now(self) -> "LmdbCopy":
-        """A copy of what is committed now, whatever is committed later."""
+        """Start a copy of the committed data, unaffected by later commits."""
         self._copy = LmdbCopy(self._env, self._directory)
         return self._copy
 
@@ -139,10 +139,11 @@ class LmdbKeyValue:
             return reading.get(key), digest_of(_with_pauses(cursor.iternext(), pause))
 
     def examine(self, look: Callable[[Examined], T], pause: Callable[[], None]) -> T:
-        """The result of ``look`` for what is committed, read in one transaction. It may run in
-        another thread, and calls ``pause`` there regularly.
+        """Call ``look`` on the committed data, in one read transaction, and return its result. This
+        may run in another thread, and calls ``pause`` there regularly.
 
-        Pages that are freed meanwhile are not used again before it ends, so the file may grow."""
+        Pages that are freed meanwhile are not reused until it returns, so the file may grow.
+        """
         with self._env.begin(write=False, buffers=False) as reading:
             rows = int(reading.stat()["entries"])
             return look(Examined(_Reading(reading), rows, pause))
@@ -175,7 +176,7 @@ class LmdbKeyValue:
 
 
 class _Reading:
-    """A KeyValue in a transaction that only reads."""
+    """A KeyValue in a read-only transaction."""
 
     def __init__(self, transaction: Any) -> None:
         self._transaction = transaction
@@ -185,10 +186,10 @@ class _Reading:
         return _scan(self._transaction, prefix, after)
 
     def put(self, key: bytes, value: bytes) -> None:
-        raise AssertionError("this transaction only reads")
+        raise AssertionError("this transaction is read-only")
 
     def delete(self, key: bytes) -> bool:
-        raise AssertionError("this transaction only reads")
+        raise AssertionError("this transaction is read-only")
 
 
 def _scan(transaction: Any, prefix: bytes, after: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -206,7 +207,7 @@ def _scan(transaction: Any, prefix: bytes, after: bytes) -> Iterator[tuple[bytes
 
 
 class LmdbCopy:
-    """What was committed when this was made. It can be written once, also in another thread."""
+    """The committed data at the time of creation. It can be written once, from any thread."""
 
     def __init__(self, env: lmdb.Environment, directory: str) -> None:
         self._env = env
@@ -223,10 +224,10 @@ class LmdbCopy:
             raise
 
     def write_to(self, descriptor: int) -> None:
-        """Write it into an open file. NO_SPACE or DEVICE_ERROR: the copy is incomplete."""
+        """Write the copy into an open file. NO_SPACE or DEVICE_ERROR: the copy is incomplete."""
         which = {"txn": self._transaction} if COPIES_TRANSACTIONS else {}
         try:
-            # A compacting copy reads in a transaction; a plain one would wait for our write
+            # A compacting copy uses a read transaction; a plain copy would wait for the open write
             # transaction.
             self._env.copyfd(descriptor, compact=True, **which)
         except lmdb.Error as error:
@@ -240,11 +241,12 @@ class LmdbCopy:
 
 
 def _sync(env: lmdb.Environment, directory: str) -> None:
-    """Afterwards the pages can be dropped from memory and read again. CORRUPT: some could not be
-    written, since the last time.
+    """Sync the database, so that its pages can be dropped from memory and read again. CORRUPT: some
+    pages could not be written since the last sync.
 
-    With MDB_NOSYNC the kernel writes pages in its own time, and reports a failure only here. It
-    then treats them as clean, and reads give what the disk had before (``File.sync``).
+    With MDB_NOSYNC the kernel writes pages in the background, and reports a failure only here. It
+    then treats the pages as clean, and reads return the earlier contents of the disk
+    (``File.sync``).
     """
     try:
         env.sync(True)
@@ -252,7 +254,7 @@ def _sync(env: lmdb.Environment, directory: str) -> None:
         raise TideError(
             Code.CORRUPT,
             f"the disk has lost a part of the working copy in {directory} ({error}): start this"
-            " server again, it then goes on from its last checkpoint and the log",
+            " server again; it then recovers from its last checkpoint and the log",
         ) from None
 
 
@@ -291,8 +293,8 @@ def _open(directory: str) -> lmdb.Environment:
 
 
 def _format() -> dict[str, Any]:
-    """The argument that selects LMDB 0.9, if there is a choice. py-lmdb 3 also has 1.0, with
-    another file format, and LMDB_DEFAULT_LIB_VERSION in the environment selects the one for new
+    """The argument that selects LMDB 0.9, if there is a choice. py-lmdb 3 also has LMDB 1.0, with
+    another file format, and LMDB_DEFAULT_LIB_VERSION in the environment selects the format of new
     files."""
     try:
         lmdb.version(lib_version=0)

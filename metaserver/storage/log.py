@@ -1,6 +1,6 @@
-"""The replicated log on disk: segment files, appended to and synced, recovered after a crash.
+"""The operation log on disk: segment files that are appended to, synced, and recovered.
 
-It knows nothing of the contents of entries. One task writes, others may read meanwhile.
+The log does not interpret its entries. One task writes; others may read concurrently.
 """
 
 import logging
@@ -45,12 +45,12 @@ class Log:
         self._segments: list[Segment] = []
         self._prepared: File | None = None
         self._preparing = trio.Lock()
-        """Held while the prepared segment is made, and while it is renamed to be used."""
+        """Held while the prepared segment is created, and while it is renamed for use."""
         self._members: list[tuple[int, bytes]] = []
         self._cuts = 0
-        """How often records were removed, so that a concurrent read notices it."""
+        """Counts the removals of records, so that a concurrent read can detect one."""
         self.syncs = 0
-        """How often records were put on stable storage."""
+        """The number of times that records were synced to stable storage."""
         self.terms = Terms()
         """The terms of all records. Read only."""
 
@@ -66,12 +66,12 @@ class Log:
         settled_index: int = 0,
         segment_bytes: int = LOG_SEGMENT_BYTES,
     ) -> "Log":
-        """Open the log on ``disk``: create it when there is none, recover it when there is one.
+        """Open the log on ``disk``: create it if there is none, otherwise recover it.
 
-        A torn tail is cut, and a warning says so. CORRUPT names file, offset and index of damage to
+        A torn tail is truncated, with a warning. CORRUPT names file, offset and index of damage to
         acknowledged records; ``applied_index`` is how far the state has applied the log. Segments
-        with nothing behind ``settled_index`` are scanned only when they are read, so the time of a
-        start depends on what has to be replayed, not on all that is kept.
+        with no record after ``settled_index`` are scanned only when they are read, so the start-up
+        time depends on the records to replay, not on all retained records.
         """
         log = cls(disk, cluster, segment_bytes)
         disk.make_directory(DIRECTORY)
@@ -117,14 +117,14 @@ class Log:
             self._learn(scan)
             if following is None:
                 await self._cut_torn_tail(segment, data, scan, applied_index)
-                # Records that a killed process had not synced are part of the log from now on. They
-                # are written again: a failed sync leaves pages that can be read and are on no disk
+                # Records that a killed process had not synced now become part of the log. They are
+                # written again: a failed sync leaves pages that are readable but not on disk
                 # (``File.sync``).
                 segment.file.write(0, [memoryview(data)[: segment.end]])
                 await segment.file.sync()
         if headers[0].term_before is None and self.terms.last_index >= self.terms.first_index:
-            # A log of the older format lacks the term before it, so its first record serves for
-            # that.
+            # The older format lacks the term of the record before the log, so the first record
+            # takes that role.
             self.terms.drop_before(self.terms.first_index + 1)
 
     def _learn(self, scan: Scan) -> None:
@@ -135,7 +135,7 @@ class Log:
     def _expect_next(self, before: Segment, segment: Segment) -> None:
         """Check that a segment begins where the one before it ends."""
         if segment.first_index != before.next_index:
-            why = f"{segment.path} goes on with record {segment.first_index}"
+            why = f"{segment.path} continues with record {segment.first_index}"
             raise damage(before.path, before.end, before.next_index, why)
 
     async def _cut_torn_tail(
@@ -144,7 +144,8 @@ class Log:
         torn = check_tail(data, scan, segment.salt, segment.path, segment.next_index, applied_index)
         if torn:
             _log.warning(
-                "%s: cut a torn tail of %d bytes at offset %d; record %d was never acknowledged",
+                "%s: truncated a torn tail of %d bytes at offset %d; record %d was never"
+                " acknowledged",
                 segment.path,
                 torn.length,
                 torn.offset,
@@ -152,7 +153,7 @@ class Log:
             )
             await self._clear_behind_end(segment)
 
-    # --- what is there -----------------------------------------------------------------------
+    # --- reading -----------------------------------------------------------------------------
 
     @property
     def first_index(self) -> int:
@@ -171,8 +172,8 @@ class Log:
 
     @property
     def configurations(self) -> list[tuple[int, Configuration]]:
-        """The configurations in the log, with their indexes: all behind the ``settled_index`` that
-        the log was opened with, and maybe earlier ones."""
+        """The configurations in the log, with their indexes: all after the ``settled_index`` that
+        the log was opened with, and possibly earlier ones."""
         return [(index, decode(Configuration, body)) for index, body in self._members]
 
     @property
@@ -186,16 +187,16 @@ class Log:
         return self._prepared is None
 
     def bytes_behind(self, index: int) -> int:
-        """How much more could be removed after a checkpoint of now than after one of ``index``:
-        whole segments."""
+        """The size of the whole segments that a new checkpoint would free, beyond those that a
+        checkpoint at ``index`` frees."""
         count = sum(segment.first_index > index + 1 for segment in self._segments)
         return count * self._segment_bytes
 
     async def read(self, first: int, last: int, *, bytes_max: int = 4 * MIB) -> list[Record]:
-        """Records ``first`` to ``last``, or as many as fit in ``bytes_max``, at least one.
+        """Read records ``first`` to ``last``, or as many as fit in ``bytes_max``, at least one.
 
-        All are from one segment: ask again for the rest. The list is empty when they were removed
-        meanwhile. CORRUPT when the disk returns other bytes than were written.
+        All are from one segment: call again for the rest. The list is empty if they were removed
+        meanwhile. CORRUPT if the disk returns bytes other than those written.
         """
         assert self.first_index <= first <= last <= self.last_index, (first, last)
         at = bisect_right(self._segments, first, key=lambda segment: segment.first_index)
@@ -209,13 +210,13 @@ class Log:
                 return []
             raise
 
-    # --- changing ----------------------------------------------------------------------------
+    # --- writing -----------------------------------------------------------------------------
 
     async def append(self, records: Sequence[Record]) -> None:
         """Append records. They are on stable storage when this returns.
 
-        NO_SPACE: none of them was appended; try again when there is room. Any other failure leaves
-        the log in an unknown state: stop, and recover.
+        NO_SPACE: none of them was appended; retry when there is space. Any other failure leaves the
+        log in an unknown state: stop, and recover.
         """
         before = self.last_index
         assert records[0].index == before + 1, (records[0].index, before)
@@ -231,14 +232,14 @@ class Log:
             raise
 
     async def _cut_back(self, last_index: int) -> None:
-        """There was no room: remove what was written, so that a crash does not bring it back."""
+        """Roll back an append that ran out of space, so that a crash does not bring it back."""
         try:
             await self._drop_segments_from(last_index + 1)
             self._forget_from(last_index + 1)
             await self._clear_behind_end(self._segments[-1])
         except TideError as error:
             # The contents of the disk are unknown; only a recovery can tell.
-            raise TideError(Code.DEVICE_ERROR, f"cutting the log back: {error}") from None
+            raise TideError(Code.DEVICE_ERROR, f"rolling back the log: {error}") from None
 
     async def _write(self, records: Sequence[Record], synced_index: int) -> None:
         segment = self._segments[-1]
@@ -247,7 +248,7 @@ class Log:
         for at, record in enumerate(records):
             length = record_bytes(record.body)
             if segment.end + length > self._segment_bytes or not segment.may_grow:
-                # A segment implies that all before it is durable, so sync first.
+                # A new segment implies that all earlier records are durable, so sync first.
                 self._put(segment, begin, buffers, records[done:at])
                 await segment.file.sync()
                 self.syncs += 1
@@ -264,7 +265,7 @@ class Log:
         """Write records, packed in ``buffers``, into the page cache."""
         if not records:
             return
-        if records[0].term == records[-1].term:  # terms never fall, so all of them are of this one
+        if records[0].term == records[-1].term:  # terms never decrease, so all have this term
             self.terms.append(records[0].term, len(records))
         else:
             for record in records:
@@ -281,7 +282,7 @@ class Log:
         packed = pack_segment_header(self._cluster, first_index, self.last_term)
         file = await self._become(path, packed)
         if self._segments and self._segments[-1].path == path:
-            self._segments.pop().retire()  # an empty one of an older format
+            self._segments.pop().retire()  # an empty segment of an older format
         segment = Segment(path, file, unpack_segment_header(packed, path))
         self._segments.append(segment)
         await self._disk.sync_directory(DIRECTORY)
@@ -305,7 +306,7 @@ class Log:
     async def prepare(self) -> None:
         """Allocate the next segment before it is needed. Other tasks may use the log meanwhile.
 
-        NO_SPACE: there is no room for one beside the reserve.
+        NO_SPACE: the segment would not fit outside the reserve.
         """
         if self._disk.space().spare_bytes < self._segment_bytes:
             raise TideError(Code.NO_SPACE, f"allocating {_PREPARED}")
@@ -327,10 +328,10 @@ class Log:
         self._prepared = file
 
     async def truncate_suffix(self, index: int) -> None:
-        """Remove the record at ``index`` and all behind it: they conflict with the leader's.
+        """Remove the record at ``index`` and all later records, which conflict with the leader's.
 
-        They were acknowledged, so a crash must not leave them half removed: recovery would take
-        that for damage. NO_SPACE: some may still be there; try again when there is room.
+        They were acknowledged, so a crash must not leave them partly removed: recovery would report
+        that as damage. NO_SPACE: some may remain; retry when there is space.
         """
         assert self.first_index <= index <= self.last_index + 1, index
         await self._drop_segments_from(index)
@@ -342,7 +343,7 @@ class Log:
         self._forget_from(index)
 
     async def _drop_segments_from(self, index: int) -> None:
-        """Remove the last one first, so that a crash leaves no gap."""
+        """Remove the segments from ``index`` on, the last first, so that a crash leaves no gap."""
         while len(self._segments) > 1 and self._segments[-1].first_index >= index:
             await self._remove(self._segments.pop())
             self._forget_from(self._segments[-1].next_index)
@@ -364,7 +365,8 @@ class Log:
             self._members.pop()
 
     async def _clear_behind_end(self, segment: Segment) -> None:
-        """Write zeros behind the last record, so that nothing there can be taken for a record."""
+        """Zero the space after the last record, so that nothing in it can be mistaken for a
+        record."""
         segment.file.truncate(segment.end)
         segment.zeros = ZerosAhead(segment.file)
         preallocate(self._disk, segment.file, segment.end, self._segment_bytes)
@@ -374,16 +376,16 @@ class Log:
         """Remove segments that have only records before ``index``, which a checkpoint covers."""
         while len(self._segments) > 1 and self._segments[1].first_index <= index:
             gone = self._segments.pop(0)
-            # First update what readers use: they may come while the file is being removed.
+            # Update the readers' view first: reads may start while the file is being removed.
             self._cuts += 1
             self.terms.drop_before(max(self._segments[0].first_index, self.first_index))
             self._members = [pair for pair in self._members if pair[0] >= self.first_index]
             await self._remove(gone)
 
     async def reset(self, index: int, term: int) -> None:
-        """Remove everything. The next record is ``index + 1``, behind a snapshot that ends with a
-        record of ``term``. After a crash recovery does it again, because the snapshot is still
-        marked."""
+        """Remove all records. The next record is ``index + 1``, after a snapshot that ends with a
+        record of ``term``. After a crash recovery repeats this, because the snapshot is still
+        marked as received."""
         self._cuts += 1
         while self._segments:
             await self._remove(self._segments.pop())
@@ -406,7 +408,8 @@ class Log:
 
 
 def _is_plain(header: SegmentHeader, following: SegmentHeader, settled_index: int) -> bool:
-    """Whether the headers tell enough of a segment: all of it is settled, and of one term."""
+    """Whether a segment need not be scanned: the headers show that it is settled and of one
+    term."""
     return (
         following.first_index - 1 <= settled_index
         and header.term_before is not None

@@ -1,4 +1,4 @@
-"""The records of the log as entries of the state machine."""
+"""Converts log records to entries of the state machine."""
 
 from ...fs.codec import decode, unpack
 from ..raft.contract import Kind, Record
@@ -6,8 +6,8 @@ from ..state.entries import Entry, Noop, SetMembers
 
 
 def entry_of(record: Record, time_ns: int) -> Entry:
-    """The same on every member. Records that consensus made for itself have no time, and get
-    ``time_ns``, which is that of the state."""
+    """Convert a record, identically on every member. Raft's own records have no time, and get
+    ``time_ns``, the time of the state."""
     if record.kind is Kind.ENTRY:
         return decode(Entry, record.body)
     members = record.kind is Kind.MEMBERS

@@ -1,7 +1,7 @@
 """The format of the log on disk: packs, reads and searches for segment headers and records.
 
-A segment is a header, then records one behind the other, then zeros. See ``docs/formats.md``.
-Numbers are little-endian and unsigned.
+A segment is a header, then consecutive records, then zeros. See ``docs/formats.md``. Numbers are
+little-endian and unsigned.
 """
 
 import struct
@@ -18,9 +18,9 @@ from ..raft.contract import Kind, Record
 SEGMENT_MAGIC = b"TIDELOG\n"
 SEGMENT_FORMAT = 2
 FORMATS_READ = (1, 2)
-"""Format 1 had no kinds (all records were entries) and no term before: it has zeros there."""
+"""Format 1 has zeros for the kind (all its records are entries) and for the preceding term."""
 RECORD_MAGIC = b"\xb6REC"
-"""Differs from unused space (zeros), and is searched for behind damage."""
+"""Differs from unused space (zeros). Recovery searches for it after a damaged record."""
 
 _SEGMENT = struct.Struct("<8sII32sQ")  # magic, format, term before, cluster id, first index
 _CHECKSUM = struct.Struct("<Q")
@@ -41,7 +41,7 @@ class StoredRecord(msgspec.Struct, frozen=True, gc=False):
     index: int
     synced_index: int
     body: int  # offset of its body
-    end: int  # offset behind it
+    end: int  # offset after the record
 
 
 class SegmentHeader(NamedTuple):
@@ -89,10 +89,10 @@ def unpack_segment_header(data: Buffer, path: str) -> SegmentHeader:
 
 
 def pack_record(record: Record, synced_index: int, salt: int, offset: int) -> tuple[bytes, bytes]:
-    """Header and body of a record, to be written one behind the other at ``offset``.
+    """Return the header and the body of a record, to be written consecutively at ``offset``.
 
-    The checksum covers salt and offset. So the bytes of a record inside the body of another one (a
-    user keeps a copy of a log in a small file) are never taken for a record.
+    The checksum covers salt and offset. So the bytes of a record inside the body of another record
+    (if a user stores a copy of a log in a small file) are never mistaken for a record.
     """
     length = len(record.body)
     assert length <= LOG_RECORD_MAX_BYTES, length
@@ -108,9 +108,9 @@ def record_bytes(body: bytes) -> int:
 
 
 def find_record(data: memoryview, offset: int, salt: int, *, base: int = 0) -> StoredRecord | None:
-    """The record at ``offset``, None when there is no complete, undamaged one.
+    """The record at ``offset``, or None if there is no complete, undamaged record.
 
-    ``data`` is the segment from offset ``base`` on; ``offset`` and the answer are relative to it.
+    ``data`` is the segment from offset ``base`` on; ``offset`` and the result are relative to it.
     """
     body = offset + RECORD_HEADER_BYTES
     if body > len(data):
@@ -133,7 +133,7 @@ def read_record(data: memoryview, stored: StoredRecord) -> Record:
 
 
 def find_records(data: bytes, offset: int, salt: int) -> Sequence[StoredRecord]:
-    """All undamaged records that begin behind ``offset``, wherever they begin."""
+    """All undamaged records that begin anywhere after ``offset``."""
     view = memoryview(data)
     found: list[StoredRecord] = []
     at = data.find(RECORD_MAGIC, offset + 1)

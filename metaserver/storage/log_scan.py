@@ -1,9 +1,9 @@
-"""Scan a segment of the log after a crash, and decide whether damage may be cut off.
+"""Scans a log segment after a crash, and decides whether a damaged tail may be truncated.
 
-A torn record that was never acknowledged is cut off. An acknowledged one is never cut silently:
-that is CORRUPT. Each record has the index up to which the log was durable when it was written, so
-the records *behind* the damage (or the applied index of the state) tell whether the damaged one was
-acknowledged.
+A torn record that was never acknowledged is truncated. An acknowledged record is never truncated
+silently: that case is CORRUPT. Each record has the index up to which the log was durable when it
+was written, so the records *after* the damage (or the applied index of the state) show whether the
+damaged record was acknowledged.
 """
 
 from array import array
@@ -21,13 +21,13 @@ class Scan(NamedTuple):
     """The valid records from the beginning of a segment on."""
 
     starts: "array[int]"  # offset of each record
-    runs: Sequence[tuple[int, int]]  # (term, how many records of it follow one another)
+    runs: Sequence[tuple[int, int]]  # (term, number of consecutive records of that term)
     members: Sequence[tuple[int, bytes]]  # (index, body) of the records of Kind.MEMBERS
-    end: int  # offset behind the last
+    end: int  # offset after the last record
 
 
 class TornTail(msgspec.Struct, frozen=True):
-    """The end of a segment that recovery cuts off."""
+    """The end of a segment that recovery truncates."""
 
     index: int  # of the first lost record, which was never acknowledged
     offset: int
@@ -58,17 +58,17 @@ def scan_segment(data: bytes, salt: int, first_index: int, term_min: int) -> Sca
 def check_tail(
     data: bytes, scan: Scan, salt: int, path: str, bad_index: int, applied_index: int
 ) -> TornTail | None:
-    """Check the bytes behind the last valid record of the last segment.
+    """Check the bytes after the last valid record of the last segment.
 
-    None: there are only zeros. CORRUPT, naming file, offset and index, when the record that should
-    be there was durable before.
+    None: there are only zeros. CORRUPT, naming file, offset and index, if the expected record had
+    been durable.
     """
     remains = data[scan.end :].rstrip(b"\0")
     known_durable = max(
         (stored.synced_index for stored in find_records(data, scan.end, salt)), default=0
     )
     if known_durable >= bad_index:
-        why = f"a record behind it says that the log was durable up to {known_durable}"
+        why = f"a later record says that the log was durable up to {known_durable}"
         raise damage(path, scan.end, bad_index, why)
     if applied_index >= bad_index:
         why = f"the state has applied the log up to {applied_index}"
@@ -81,6 +81,6 @@ def damage(path: str, offset: int, index: int, why: str) -> TideError:
     return TideError(
         Code.CORRUPT,
         f"{path} is damaged at offset {offset}: record {index} cannot be read, and it was "
-        f"acknowledged ({why}). Restore the file from a copy, or, when the rest of its group is "
-        "well, have a new member take its place: tidefs cluster replace. Nothing was changed",
+        f"acknowledged ({why}). Restore the file from a copy, or, if the rest of its group is "
+        "healthy, replace this member: tidefs cluster replace. Nothing was changed",
     )

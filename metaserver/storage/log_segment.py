@@ -28,7 +28,7 @@ class Segment:
         self.first_index = header.first_index
         self.next_index = header.first_index
         self.may_grow = header.format == SEGMENT_FORMAT
-        """Whether records may be appended: an older release would misread new ones behind an old
+        """Whether records may be appended: an older release would misread new records after an old
         header."""
         self.end = SEGMENT_HEADER_BYTES
         self.zeros = ZerosAhead(file)
@@ -43,19 +43,19 @@ class Segment:
         return self._starts is not None
 
     def start_of(self, index: int) -> int:
-        """The offset of a record, or of the end for the index behind the last."""
+        """The offset of a record, or the end offset for ``next_index``."""
         assert self._starts is not None, self.path
         return self._starts[index - self.first_index] if index < self.next_index else self.end
 
     def add(self, length: int) -> None:
-        """A record of so many bytes was appended."""
+        """Register an appended record of ``length`` bytes."""
         assert self._starts is not None, self.path
         self._starts.append(self.end)
         self.next_index += 1
         self.end += length
 
     def cut(self, index: int) -> None:
-        """Forget the record at ``index`` and those behind it."""
+        """Forget the record at ``index`` and all later records."""
         assert self._starts is not None, self.path
         self.end = self.start_of(index)
         del self._starts[index - self.first_index :]
@@ -70,8 +70,7 @@ class Segment:
         return twin
 
     def trust(self, next_index: int) -> None:
-        """The next segment proves that all records are there: scan the file only when it is
-        read."""
+        """Defer the scan until the first read: the next segment proves that all records exist."""
         self.next_index = next_index
         self._starts = None
 
@@ -84,7 +83,7 @@ class Segment:
         return found
 
     async def look(self) -> None:
-        """Scan a trusted segment. CORRUPT when it lacks records."""
+        """Scan a segment whose scan was deferred. CORRUPT if it lacks records."""
         wanted = self.next_index
         with self._open():
             data = await self.file.read(0, self.file.size())
@@ -92,14 +91,14 @@ class Segment:
         if self.next_index < wanted:
             bad, self.next_index = self.next_index, wanted
             self._starts = None
-            raise damage(self.path, found.end, bad, f"the log goes on to record {wanted - 1}")
+            raise damage(self.path, found.end, bad, f"the log continues to record {wanted - 1}")
         if self.next_index > wanted:
             self.cut(wanted)
 
     async def read(self, first: int, last: int, bytes_max: int) -> list[Record]:
-        """Records ``first`` to ``last``, or as many of the first as fit, at least one.
+        """Read records ``first`` to ``last``, or as many as fit, at least one.
 
-        CORRUPT when the disk returns other bytes than were written.
+        CORRUPT if the disk returns bytes other than those written.
         """
         with self._open():
             if not self.scanned:
@@ -132,7 +131,7 @@ class Segment:
 
     @contextmanager
     def _open(self) -> Iterator[None]:
-        """Keep the file open meanwhile."""
+        """Keep the file open during the block."""
         self._readers += 1
         try:
             yield

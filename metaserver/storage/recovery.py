@@ -1,9 +1,9 @@
-"""Recovery: open the log and a state that matches it, and find out what has to be replayed.
+"""Recovery: opens the log and a state that matches it, and determines what has to be replayed.
 
-The working copy of the state is used if this machine has not been restarted since it was opened,
-else the newest good checkpoint. The log decides what is true, with one exception: a checkpoint that
-was received from the leader and is not installed yet replaces a log that was too far behind, or
-differed from the leader's.
+The working copy of the state is used if the machine has not rebooted since the copy was opened,
+otherwise the newest valid checkpoint. The log is authoritative, with one exception: a checkpoint
+that was received from the leader and is not installed yet replaces a log that was too far behind,
+or differed from the leader's.
 """
 
 import logging
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 class Recovered(NamedTuple):
-    """Log and state. Entries behind the state's applied index are still to be replayed."""
+    """The log and the state. Entries after the state's applied index must still be replayed."""
 
     oplog: Log
     store: Store
@@ -36,7 +36,7 @@ async def recover(
 ) -> Recovered:
     """Open the log and the state of a data directory. Both are empty in an empty directory.
 
-    CORRUPT, naming file and place, when log and state do not match or the log is damaged.
+    CORRUPT, naming file and position, if log and state do not match or the log is damaged.
     """
     checkpoints = Checkpoints(disk, cluster)
     found = await checkpoints.found()
@@ -77,7 +77,7 @@ async def _open_log(
     applied_index: int,
     segment_bytes: int,
 ) -> Log:
-    """``applied_index`` is that of the working copy if it is ``trusted``."""
+    """Open the log. ``applied_index`` is that of the working copy if it is ``trusted``."""
     indexes = [checkpoint.manifest.index for checkpoint in found]
     if found and found[0].manifest.received:
         # Its installation may have removed a part of the log already.
@@ -121,9 +121,9 @@ async def _finish_installing(
 async def restart_log(
     checkpoints: Checkpoints, checkpoint: Checkpoint, state: State, oplog: Log
 ) -> Checkpoint:
-    """Restart the log behind ``state``, which is that of a received checkpoint.
+    """Restart the log after ``state``, which is the state of a received checkpoint.
 
-    The checkpoint is marked as received until all is done, so after a crash recovery does it again.
+    The checkpoint stays marked as received until the end, so after a crash recovery repeats this.
     """
     index, term = state.totals.applied_index, state.totals.applied_term
     checkpoint = await checkpoints.update_manifest(checkpoint, index, term, received=True)
@@ -142,9 +142,9 @@ def _check_reach(state: State, oplog: Log) -> None:
         raise TideError(
             Code.CORRUPT,
             f"the state has applied the log up to {applied_index}, but the log ends at"
-            f" {oplog.last_index}: records that were acknowledged are missing from the log folder."
-            " Restore it from a copy, or, when the rest of its group is well, have a new member"
-            " take its place: tidefs cluster replace. Nothing was changed",
+            f" {oplog.last_index}: records that were acknowledged are missing from the log"
+            " directory. Restore it from a copy, or, if the rest of its group is healthy, replace"
+            " this member: tidefs cluster replace. Nothing was changed",
         )
     log.info(
         "recovered: state at %d, log %d to %d", applied_index, oplog.first_index, oplog.last_index
@@ -154,7 +154,7 @@ def _check_reach(state: State, oplog: Log) -> None:
 async def _restore(
     stores: Stores, checkpoints: Checkpoints, found: list[Checkpoint], oplog: Log
 ) -> Store:
-    """The newest good checkpoint that the log continues, or an empty state."""
+    """Restore the newest valid checkpoint that the log continues, or an empty state."""
     for checkpoint in found:
         if checkpoint.manifest.index + 1 < oplog.first_index:
             break
@@ -168,6 +168,6 @@ async def _restore(
         raise TideError(
             Code.CORRUPT,
             f"the log begins at record {oplog.first_index} and there is no good checkpoint that "
-            "holds what came before. Restore the checkpoints folder from a copy",
+            "covers the earlier records. Restore the checkpoints directory from a copy",
         )
     return await stores.open_empty()

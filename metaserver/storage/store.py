@@ -1,7 +1,7 @@
 """The working copy of the state: two Protocols, implemented on LMDB and in memory (simulator).
 
-The log is the truth. A working copy only saves replaying it: it is committed at intervals, never
-synced, and trusted only until the machine is restarted.
+The log is authoritative. A working copy only avoids replaying it: it is committed at intervals,
+never synced, and valid only until the machine reboots.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -35,34 +35,33 @@ class Store(Protocol):
         ...
 
     def commit(self) -> None:
-        """Keep all writes beyond the death of this process. TideError: they are not committed, but
+        """Make all writes survive the death of this process. TideError: they are not committed, but
         this process still has them, and the next commit may succeed."""
         ...
 
     def copy_bytes(self) -> int:
-        """About how large a copy of the committed data is."""
+        """The approximate size of a copy of the committed data."""
         ...
 
     async def copy_to(self, path: str) -> None:
         """Write a copy of the data that is committed at the time of the call into a new file. The
         store can be used meanwhile. The file is not synced.
 
-        CORRUPT: the store itself has lost data. It must not be used any more; the next process does
-        not trust it.
+        CORRUPT: the store itself has lost data. It must not be used any more, and the next process
+        rebuilds it.
         """
         ...
 
     def pairs(self, keys: Iterable[bytes]) -> AbstractContextManager[Iterator[Pair]]:
-        """The values that these keys have now, in the committed data, whatever is committed
-        later."""
+        """The committed values of these keys, unaffected by later commits."""
         ...
 
     def all_pairs(self) -> AbstractContextManager[Iterator[tuple[bytes, bytes]]]:
-        """All committed data as it is now, in key order, whatever is committed later."""
+        """All committed pairs, in key order, unaffected by later commits."""
         ...
 
     async def check(self) -> None:
-        """CORRUPT as for ``copy_to``. Otherwise all committed data can be read."""
+        """Check that all committed data can be read. CORRUPT as for ``copy_to``."""
         ...
 
     async def digest(self) -> StateDigest:
@@ -71,8 +70,8 @@ class Store(Protocol):
         ...
 
     async def examine(self, look: Callable[[Examined], T]) -> T:
-        """The result of ``look`` for the data committed now, which does not change for it. It may
-        run in another thread. The store can be used meanwhile."""
+        """Call ``look`` on a fixed view of the committed data, and return its result. It may run in
+        another thread. The store can be used meanwhile."""
         ...
 
     def close(self) -> None:
@@ -84,14 +83,14 @@ class Stores(Protocol):
     """Opens a server's working copy at its start."""
 
     async def open_trusted(self) -> Store | None:
-        """The existing one, None when there is none that can be trusted."""
+        """Open the existing working copy; None if there is no valid one."""
         ...
 
     async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> Store:
-        """A new one with the contents of a file that ``copy_to`` made, and then of the increments.
-        It replaces the existing one, which can still be used where it is open."""
+        """Create a working copy from a file that ``copy_to`` has written, and then the increments.
+        It replaces the existing copy, which remains usable while it is open."""
         ...
 
     async def open_empty(self) -> Store:
-        """A new, empty one. It replaces the existing one."""
+        """Create an empty working copy, which replaces the existing one."""
         ...

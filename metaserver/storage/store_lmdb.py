@@ -1,5 +1,7 @@
-"""The working copy on LMDB, in the server's data directory. Only this module of storage/ uses real
-paths."""
+"""The working copy on LMDB, in the server's data directory.
+
+This is the only module of storage/ that uses real paths.
+"""
 
 import logging
 import os
@@ -36,8 +38,7 @@ log = logging.getLogger(__name__)
 
 
 class _Marker(Message):
-    """Written when a working copy is complete: it can be trusted by this cluster until the next
-    boot."""
+    """Written when a working copy is complete: it is valid for this cluster until the next boot."""
 
     format: int
     cluster: str
@@ -45,11 +46,11 @@ class _Marker(Message):
 
 
 class _Trust:
-    """Whether the next process may use the working copy when this one is killed. The marker has
-    another name while there is a reason for doubt.
+    """Tracks whether the next process may use the working copy if this process is killed. The
+    marker is renamed while the copy is suspect.
 
     LMDB reads through a memory map, where a page that the disk cannot read ends the process with
-    SIGBUS (mmap(2)). So the copy is in doubt while much of it is read: at a start, and for a
+    SIGBUS (mmap(2)). So the copy is suspect while much of it is read: at start-up, and for a
     checkpoint.
     """
 
@@ -59,20 +60,20 @@ class _Trust:
         self._doubts = 0
 
     def doubt(self) -> None:
-        """Add a reason for doubt."""
+        """Add a reason to treat the copy as suspect."""
         self._doubts += 1
         if self._doubts == 1:
             _rename(self._trusted, self._doubted)
 
     def settle(self) -> None:
-        """Remove a reason."""
+        """Remove one reason that ``doubt`` has added."""
         self._doubts -= 1
         if not self._doubts:
             _rename(self._doubted, self._trusted)
 
     @contextmanager
     def in_doubt(self) -> Iterator[None]:
-        """The copy is in doubt meanwhile, and remains so after CORRUPT."""
+        """Treat the copy as suspect during the block, and permanently after CORRUPT."""
         self.doubt()
         is_lost = False
         try:
@@ -103,7 +104,7 @@ class LmdbStore:
         if self._starting:
             self._trust.doubt()
         self._readers = 0
-        """The number of threads that read it now. LMDB must not be closed meanwhile."""
+        """The number of active readers. LMDB must not be closed while there are any."""
         self._closing = False
 
     @property
@@ -155,7 +156,7 @@ class LmdbStore:
             self._trust.settle()
 
     def close(self) -> None:
-        self._started()  # a start that failed had another reason than this copy
+        self._started()  # a start-up failure that gets here was not caused by this copy
         self._closing = True
         if not self._readers:
             self._kv.close()
@@ -223,8 +224,8 @@ class LmdbStores:
         return self._finish_new(new, self._open(new))
 
     async def _begin_new(self) -> str:
-        """A directory for a new one. The old one is removed first, to free its space; its files
-        stay until they are closed."""
+        """Create the directory for a new working copy. The old copy is removed first, to free its
+        space; its files exist until they are closed."""
         for name in self._disk.names(""):
             if name == DIRECTORY or name.startswith(_NEW):
                 await self._disk.remove_large(name)
@@ -236,8 +237,8 @@ class LmdbStores:
         return new
 
     def _finish_new(self, new: str, kv: LmdbKeyValue) -> LmdbStore:
-        """Give it its final name."""
-        # The marker is written last, so that a half made copy is not trusted after a crash.
+        """Give a new working copy its final name."""
+        # The marker is written last, so that an incomplete copy is not used after a crash.
         file = self._disk.open(f"{new}/{_MARKER}", create=True)
         try:
             file.write(0, [self._marker])
@@ -251,13 +252,13 @@ class LmdbStores:
 
 
 def _give_way() -> None:
-    """Called in a thread: let the event loop run. It releases the interpreter's lock at each system
-    call, and would otherwise get it back only after ``sys.getswitchinterval()``, 5 ms."""
+    """Let the event loop run; called in a thread. The loop releases the interpreter's lock at each
+    system call, and would otherwise regain it only after ``sys.getswitchinterval()``, 5 ms."""
     trio.from_thread.run_sync(_nothing)
 
 
 def _give_way_or_end() -> None:
-    """The same; Cancelled is raised when nobody waits for the thread any more."""
+    """As ``_give_way``, but raise Cancelled if the caller has stopped waiting for the thread."""
     _give_way()
     trio.from_thread.check_cancelled()
 

@@ -1,4 +1,4 @@
-"""The working copy in memory, for the simulator: a crash loses it, only its copies stay."""
+"""The working copy in memory, for the simulator. Only its copies on disk survive a crash."""
 
 import struct
 import sys
@@ -26,7 +26,7 @@ _PAIR_BYTES = 7
 
 
 class NotedKeyValue:
-    """A KeyValue that notes which keys are written."""
+    """A KeyValue that tracks which keys are written."""
 
     def __init__(self, kv: MemoryKeyValue, changed: ChangedKeys) -> None:
         self._kv = kv
@@ -83,7 +83,7 @@ class MemoryStore:
         yield iter(list(self._kv.scan(b"")))
 
     async def check(self) -> None:
-        """Memory loses nothing."""
+        """There is nothing to check: memory loses no data."""
 
     async def digest(self) -> StateDigest:
         # No await: the digest is of one state.
@@ -97,7 +97,7 @@ class MemoryStore:
 
 
 def _go_on() -> None:
-    """Nobody else runs meanwhile."""
+    """Do not pause: no other task runs during the scan."""
 
 
 class MemoryStores:

@@ -54,7 +54,7 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     wrong = ("a" if token[0] != "a" else "b") + token[1:]
     refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)
     assert refused.returncode == Exit.LACKING
-    assert "this token was used already, or taken back" in refused.stderr
+    assert "this token was used already, or revoked" in refused.stderr
 
     laptop.tidefs("mount", source, there)
     assert (there / "before").read_text() == "open"

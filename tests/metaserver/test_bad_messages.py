@@ -138,8 +138,8 @@ async def test_an_append_behind_what_is_not_there(member, caplog):
 async def test_an_append_from_who_does_not_lead(member, caplog):
     peer = await speaking_as(member, OTHER)
     await tell(peer, Append(TERM, 2, TERM, 0, 1, [(TERM, 1, 0)]), Heartbeat(TERM, 0, 9))
-    assert "another one leads" in said_once(caplog, "Append of 0000000000000003 is refused")
-    assert "another one leads" in said_once(caplog, "Heartbeat of 0000000000000003 is refused")
+    assert "has another leader" in said_once(caplog, "Append of 0000000000000003 is refused")
+    assert "has another leader" in said_once(caplog, "Heartbeat of 0000000000000003 is refused")
     assert member.last_index == 2
 
 
@@ -151,7 +151,7 @@ async def test_records_that_contradict_what_is_committed(member, caplog):
     for _ in range(3):
         member.leader.group.send([Envelope(LEADER, MEMBER, message, [other])])
     await until(lambda: warnings(caplog, "Append of 0000000000000001 is refused"))
-    assert "a committed one" in said_once(caplog, "Append of 0000000000000001 is refused")
+    assert "the committed record" in said_once(caplog, "Append of 0000000000000001 is refused")
     assert member.last_index == before
 
 

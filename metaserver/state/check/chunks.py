@@ -1,4 +1,4 @@
-"""The check of chunks: in the map of a file, and their own records."""
+"""Checks chunk maps and chunk records."""
 
 from collections.abc import Iterator
 
@@ -34,38 +34,43 @@ class MappedChunk:
             self.is_detached = any(self._place in part.places for part in parts)
 
     def check(self, tables: Tables, file: Inode) -> Iterator[Finding]:
-        """Whether it is where its own record says."""
+        """Check that the chunk's record agrees with its slot in the chunk map."""
         name = f"chunk {self.handle}"
         if self.is_in_file == self.is_detached:
-            state = "part of the file, and to be deleted" if self.is_in_file else "cut off"
-            yield found(f"{name}, {self.index} of inode {self.inode}", f"it is {state}")
+            state = (
+                "both in the file and detached"
+                if self.is_in_file
+                else "neither in the file nor detached"
+            )
+            yield found(f"{name} at index {self.index} of inode {self.inode}", f"it is {state}")
         if not self.is_in_file:
             return
         key = keys.numbered(keys.CHUNK, self.handle)
         packed = tables.kv.get(key)
         if packed is None:
-            # Its version is not known. Of a chunk in doubt, copies that differ are made equal to
-            # the largest number that agree.
+            # The version is unknown. For a chunk in doubt, replicas that differ are overwritten
+            # from the largest set of identical replicas.
             new = ChunkRecord(file.number, self.index, 1, NO_CUT, 0, file.volume, in_doubt=True)
-            reason = f"it is {self.index} of inode {self.inode}, and its record is gone"
+            reason = f"it is at index {self.index} of inode {self.inode}, but has no record"
             yield found(name, reason, self.record, RecordChange(key, None, pack(new)))
             return
         chunk = ChunkRecord(*unpack(packed))
         right = replace(chunk, inode=file.number, index=self.index, volume=file.volume)
         if self.belongs_elsewhere(tables):
             row = RecordChange(self.record.key, self.record.before, None)
-            what = f"{self.index} of inode {self.inode}"
+            what = f"index {self.index} of inode {self.inode}"
             yield found(what, f"{name} is part of inode {chunk.inode}", unchanged(key, packed), row)
         elif chunk != right:
             yield found(
                 name,
-                f"it says that it is {chunk.index} of inode {chunk.inode} in volume {chunk.volume},"
-                f" and is {self.index} of inode {file.number} in volume {file.volume}",
+                f"its record has index {chunk.index} of inode {chunk.inode} in volume"
+                f" {chunk.volume}, but it is at index {self.index} of inode {file.number} in volume"
+                f" {file.volume}",
                 *(self.record, RecordChange(key, packed, pack(right))),
             )
 
     def belongs_elsewhere(self, tables: Tables) -> bool:
-        """Whether its own record names another place, where it is as well."""
+        """Whether the chunk's record names another slot, which also maps the chunk."""
         packed = tables.kv.get(keys.numbered(keys.CHUNK, self.handle))
         chunk = None if packed is None else ChunkRecord(*unpack(packed))
         return (
@@ -76,11 +81,11 @@ class MappedChunk:
 
 
 def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
-    """The records of all chunks."""
+    """Check the records of all chunks."""
     chunks = tables.chunks
     for handle, chunk in chunks.all():
         usage.handle_max = handle
-        what, place = f"chunk {handle}", f"{chunk.index} of inode {chunk.inode}"
+        what, place = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
         record_key = keys.numbered(keys.CHUNK, handle)
         packed = tables.kv.get(record_key)
         if not chunks.is_in_file(handle, chunk) and not chunks.is_held(handle, chunk):
@@ -93,10 +98,13 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
         cut = chunk.cut if 0 < chunk.cut < CHUNK_BYTES else NO_CUT
         cut_version = max(0, min(chunk.cut_version, chunk.version))
         if (chunk.cut, chunk.cut_version) != (cut, cut_version) or chunk.version < 1:
-            reason = f"it has version {chunk.version}, and cut {chunk.cut} at {chunk.cut_version}"
+            reason = (
+                f"it has version {chunk.version}, and a pending truncation to {chunk.cut} at"
+                f" version {chunk.cut_version}"
+            )
             right = replace(chunk, cut=cut, cut_version=cut_version, version=max(1, chunk.version))
             yield found(what, reason, RecordChange(record_key, packed, pack(right)))
     for inode in chunks.map.all_with_generations():
         is_gone = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
         if is_gone and next(chunks.map.all_detached(inode), None) is None:
-            yield found(f"inode {inode}", "it is gone, and what is cut off is remembered")
+            yield found(f"inode {inode}", "it is deleted, but its chunk map generations remain")

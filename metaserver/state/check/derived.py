@@ -1,7 +1,6 @@
-"""The check of the records that follow from inodes and names: back references, directory sizes, and
-the usage of owners. Pure.
+"""Checks the derived records: back references, directory sizes, and the usage of owners. Pure.
 
-The migration to cluster version 3 creates them, so they are checked once it is complete.
+The migration to cluster version 3 creates these records, so they are checked once it is complete.
 """
 
 from collections import defaultdict
@@ -20,7 +19,7 @@ from .finding import Finding, found, unchanged
 
 
 def check_derived(tables: Tables) -> Iterator[Finding]:
-    """Every finding."""
+    """Yield all findings."""
     if tables.totals.migrated_index:
         yield from _back_references(tables)
         yield from _sizes(tables)

@@ -1,4 +1,4 @@
-"""The check of a directory: its names, its listing, and what they lead to."""
+"""Checks a directory: its entries, its listing, and the inodes to which they refer."""
 
 from collections.abc import Iterator
 
@@ -16,7 +16,7 @@ from .restore import restored
 
 
 class Name:
-    """A name in a directory, and the inode that it leads to."""
+    """A directory entry, and its inode."""
 
     def __init__(self, tables: Tables, key: bytes, packed: bytes) -> None:
         self._kv = tables.kv
@@ -32,33 +32,33 @@ class Name:
 
     @property
     def is_directory(self) -> bool:
-        """Whether it leads to one."""
+        """Whether the entry refers to a directory."""
         return (self._inode.kind if self._inode else self.dentry.kind) == Kind.DIRECTORY
 
     def check(self, directory: Inode) -> Iterator[Finding]:
-        """Every finding."""
+        """Yield all findings."""
         what = f"name {printable(self._name)} in directory {self._directory}"
         yield from self._check_line(what)
         inode, dentry = self._inode, self.dentry
         if inode is None:
             kind = Kind.DIRECTORY if dentry.kind == Kind.DIRECTORY else Kind.FILE
             change = restored(self._tables, dentry.inode, kind, directory)
-            yield found(what, f"inode {dentry.inode} is gone", self._record, change)
+            yield found(what, f"inode {dentry.inode} is missing", self._record, change)
             return
         if inode.kind != dentry.kind:
             right = pack(dentry._replace(kind=int(inode.kind)))
             change = RecordChange(self._record.key, self._record.before, right)
-            yield found(what, f"it says kind {dentry.kind} for a {inode.kind.name}", change)
+            yield found(what, f"it records kind {dentry.kind} for a {inode.kind.name}", change)
         yield from self._check_place(inode, directory)
 
     def _check_line(self, what: str) -> Iterator[Finding]:
         if not self.has_line:
             line = self._kv.get(self._line_key)
             change = RecordChange(self._line_key, line, pack((self.dentry.inode, self._name)))
-            yield found(what, "it is missing in the listing", self._record, change)
+            yield found(what, "it is missing from the listing", self._record, change)
 
     def _check_place(self, inode: Inode, directory: Inode) -> Iterator[Finding]:
-        """A directory knows its parent, and names stay within a volume."""
+        """Check that a directory stores its parent, and that the entry stays within a volume."""
         right = replace(inode)
         if inode.kind is Kind.DIRECTORY:
             right.parent = directory.number
@@ -75,7 +75,8 @@ class Name:
 
 
 def stray_lines(tables: Tables, directory: int) -> Iterator[Finding]:
-    """Lines of a listing without a name. They give it back, unless that leads elsewhere by now."""
+    """Find listing rows without a directory entry. The repair restores the entry, or deletes the
+    row if the name is in use by another entry."""
     for key, packed in tables.kv.scan(keys.numbered(keys.LISTING, directory)):
         inode, name = unpack(packed)
         cookie = keys.last_number(key)
@@ -91,4 +92,4 @@ def stray_lines(tables: Tables, directory: int) -> Iterator[Finding]:
         else:
             changes = unchanged(name_key, there), RecordChange(key, packed, None)
         what = f"listing of directory {directory}"
-        yield found(what, f"{printable(name)} has no such name", *changes)
+        yield found(what, f"{printable(name)} has no directory entry", *changes)

@@ -1,4 +1,4 @@
-"""The check of each inode with everything that belongs to it, in the order of their numbers."""
+"""Checks each inode with all its records, in the order of inode numbers."""
 
 from collections.abc import Iterator
 
@@ -24,7 +24,7 @@ from .xattrs import check_access_lists
 
 
 class Files:
-    """One pass over all inodes. ``names`` counts their names, to be compared later."""
+    """One pass over all inodes. ``names`` counts their names for a later comparison."""
 
     def __init__(self, tables: Tables, names: Tally, usage: Usage) -> None:
         self._tables = tables
@@ -46,7 +46,7 @@ class Files:
         )
 
     def findings(self) -> Iterator[Finding]:
-        """Every finding."""
+        """Yield all findings."""
         for _, packed in self._kv.scan(keys.INODE):
             inode = decoded(packed)
             yield from self._missing_below(inode.number)
@@ -54,12 +54,12 @@ class Files:
         yield from self._missing_below(END)
 
     def _inode(self, inode: Inode, packed: bytes) -> Iterator[Finding]:
-        """Compare its fields with those that it should have."""
+        """Compare the fields of an inode with their expected values."""
         number, right = inode.number, replace(inode)
         self._usage.add(inode)
         is_orphan = len([*self._orphans.of(number), *self._trashed.of(number)]) > 0
         if is_orphan == (inode.links > 0):
-            self._counted.suspect(number)  # which of the two is wrong depends on its names
+            self._counted.suspect(number)  # its names determine which of the two is wrong
         right.size, right.change = max(0, inode.size), max(1, inode.change)
         right.data_version = max(1, inode.data_version)
         if inode.kind is Kind.DIRECTORY:
@@ -96,7 +96,7 @@ class Files:
         right.size, right.stored_bytes, right.chunks = names, 0, 0
         right.links = 2 + subdirectories if right.links else 0
         if [*self._inline.of(number), *self._map.of(number)]:
-            yield found(f"inode {number}", "it is a directory, and has bytes of a file")
+            yield found(f"inode {number}", "it is a directory, but has file data")
 
     def _leaf(self, right: Inode) -> Iterator[Finding]:
         number, what, count = right.number, f"inode {right.number}", 0
@@ -127,8 +127,8 @@ class Files:
         for key, packed in self._dropped.of(number):
             index, handle = keys.last_number(key), unpack(packed)
             if self._tables.chunks.handle_at(number, index) >= handle:
-                what = f"chunk {handle}, {index} of inode {number}"
-                yield found(what, "it says that it was removed", RecordChange(key, packed, None))
+                what = f"chunk {handle} at index {index} of inode {number}"
+                yield found(what, "it is recorded as removed", RecordChange(key, packed, None))
 
     def _extended_attributes(self, right: Inode) -> Iterator[Finding]:
         count = len([*self._xattrs.of(right.number)])
@@ -137,7 +137,7 @@ class Files:
         if count:
             yield from check_access_lists(self._tables, right)
 
-    # --- records of inodes that are gone -------------------------------------------------------
+    # --- records of missing inodes -------------------------------------------------------------
 
     def _missing_below(self, end: int) -> Iterator[Finding]:
         for table in self._all:
@@ -145,8 +145,8 @@ class Files:
                 yield from self._missing(min(one.inode for one in self._all))
 
     def _missing(self, number: int) -> Iterator[Finding]:
-        """If there are names or bytes, the inode is restored: they may be the last ones. Other
-        records are deleted."""
+        """Check the records of a missing inode. If it has directory entries or data, which may
+        exist nowhere else, the repair restores the inode. Otherwise it deletes the records."""
         what, names = f"inode {number}", sum(1 for _ in self._lines.of(number))
         for key, packed in self._names.of(number):
             names += 1
@@ -166,14 +166,15 @@ class Files:
                     _add(others, key, packed)
         if names or has_bytes:
             kind = Kind.DIRECTORY if names else Kind.FILE
-            reason = f"it is gone, and its {'names' if names else 'bytes'} are there"
+            reason = f"it is missing, but still has {'directory entries' if names else 'data'}"
             yield found(what, reason, restored(self._tables, number, kind, None))
         elif others:
             changes = [RecordChange(key, packed, None) for key, packed in others]
-            yield found(what, f"it is gone, and {len(others)} of its records are there", *changes)
+            yield found(what, f"it is missing, but {len(others)} of its records remain", *changes)
 
 
 def _add(records: list[tuple[bytes, bytes]], key: bytes, packed: bytes) -> None:
-    """As many as one entry of the log may delete. The next check finds the others."""
+    """Collect at most as many records as one log entry may delete. The next check finds the
+    rest."""
     if len(records) < CHUNKS_DROPPED_MAX:
         records.append((key, packed))

@@ -1,4 +1,4 @@
-"""What the check of the state finds, and the changes that repair it."""
+"""Findings of the state check, and the changes that repair them."""
 
 from typing import Any, NamedTuple
 
@@ -6,30 +6,30 @@ from ....fs.messages.meta import Change
 from ..entries import CorrectRecords, RecordChange
 
 BY_HAND = (
-    "No command corrects this. If it is a file, copy it, and delete the original. Report it, with"
+    "No command repairs this. If it is a file, copy it, and delete the original. Report it, with"
     " the logs of the metaservers"
 )
 
 
 class Finding(NamedTuple):
-    """Something that is wrong. ``repair``: entries of the log that correct it, for the state as it
-    was when it was looked at; none: only a person can."""
+    """An inconsistency. ``repair``: the log entries that correct it in the state as it was checked;
+    empty if it needs manual repair."""
 
     thing: str
     reason: str
     repair: tuple[Change[Any], ...] = ()
     remedy: str = BY_HAND
-    """If there is no ``repair``."""
+    """Advice for the administrator if there is no ``repair``."""
 
     def __str__(self) -> str:
         return f"{self.thing}: {self.reason}"
 
 
 def found(thing: str, reason: str, *changes: RecordChange) -> Finding:
-    """A finding that other values of records correct."""
+    """Return a finding that is repaired by changing records."""
     return Finding(thing, reason, (CorrectRecords(list(changes)),) if changes else ())
 
 
 def unchanged(key: bytes, packed: bytes | None) -> RecordChange:
-    """A record that the others depend on."""
+    """Return a precondition for a repair: the record must still have this value."""
     return RecordChange(key, packed, packed)

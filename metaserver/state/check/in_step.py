@@ -1,6 +1,6 @@
-"""Tables whose keys begin with the number of an inode, read in step with the inodes.
+"""Cursors over the tables that are keyed by inode number, advanced together with the inode scan.
 
-So each table is read once, in order, whatever its size. Memory has one record of each.
+Each table is read once, in order, whatever its size. Only one record of each table is in memory.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,7 +13,7 @@ END = NUMBER_MAX + 1
 
 
 class InStep:
-    """One table. Ask for inodes in the order of their numbers."""
+    """A cursor over one table. Inodes must be requested in increasing order."""
 
     def __init__(self, kv: KeyValue, prefix: bytes) -> None:
         self._rows = iter(kv.scan(prefix))
@@ -23,7 +23,7 @@ class InStep:
         self._advance()
 
     def of(self, inode: int) -> Iterable[tuple[bytes, bytes]]:
-        """The records of one inode. Read them all."""
+        """Return the records of one inode. The caller must consume all of them."""
         return self._records() if self.inode == inode else ()
 
     def _records(self) -> Iterator[tuple[bytes, bytes]]:

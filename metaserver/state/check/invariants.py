@@ -1,7 +1,7 @@
-"""The check of the state: everything that must hold between its tables.
+"""The state check: verifies all invariants between the tables.
 
-Each table is read in order, and memory does not grow with the number of files. So the check of a
-state that does not change meanwhile, as a transaction sees it, may take as long as it has to.
+Each table is read in order, and memory use does not grow with the number of files. So the check may
+take as long as necessary on a state that does not change, such as the view of a transaction.
 """
 
 from collections.abc import Iterator
@@ -24,12 +24,12 @@ from .volumes import check_volumes
 
 
 def check(state: Queries) -> list[str]:
-    """Every finding, in words; none when the state is consistent."""
+    """Return a message for each finding; none if the state is consistent."""
     return [str(finding) for finding in findings(state.tables)]
 
 
 def findings(tables: Tables) -> Iterator[Finding]:
-    """Every finding. The tables must not change meanwhile."""
+    """Yield all findings. The tables must not change meanwhile."""
     names, usage = Tally(tables.totals.next_inode), Usage()
     yield from Files(tables, names, usage).findings()
     yield from check_links(tables, names)
@@ -42,4 +42,4 @@ def findings(tables: Tables) -> Iterator[Finding]:
     yield from check_sessions(tables)
     yield from (found("locks", words) for words in lock_findings(tables))
     if tables.totals.cluster and tables.inodes.get(ROOT) is None:
-        yield found("the root directory", "it is gone")
+        yield found("the root directory", "it is missing")

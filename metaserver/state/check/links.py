@@ -1,4 +1,4 @@
-"""Links and names, counted one by one where their sums differ (``tally.py``)."""
+"""Compares link counts with names, inode by inode, where their sums differ (``tally.py``)."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ from .tally import Tally
 
 
 def check_links(tables: Tables, names: Tally) -> Iterator[Finding]:
-    """Every finding. Nothing is read if the sums are equal."""
+    """Yield all findings. Nothing is read if the sums are equal."""
     ranges = names.compare()
     count: Counter[int] = Counter()
     if ranges:
@@ -55,13 +55,13 @@ def _check(tables: Tables, inode: Inode, packed: bytes, names: int) -> Iterator[
     if is_living and orphan is not None:
         changes.append(RecordChange(orphan_key, orphan, None))
     if changes:
-        state = "no orphan" if orphan is None else "an orphan"
+        state = "not an orphan" if orphan is None else "an orphan"
         reason = f"it has {inode.links} links and {names} names, and is {state}"
         yield Finding(what, reason, (CorrectRecords(changes),))
 
 
 def _is_top(tables: Tables, inode: Inode) -> bool:
-    """Whether it is the root of a volume that exists, and needs no name."""
+    """Whether the inode is the root of an existing volume that needs no name."""
     if inode.number == ROOT:
         return True
     if inode.number != inode.volume or inode.mounted_in:
@@ -77,7 +77,8 @@ def _subdirectories(tables: Tables, number: int) -> int:
 
 
 def _other_names(tables: Tables, directory: Inode) -> Iterator[Finding]:
-    """A directory has one name, in its parent. If that is there, the others are removed."""
+    """A directory has one name, in its parent. If that name exists, the repair removes the
+    others."""
     places = [
         (number, name, dentry)
         for number, name, dentry in tables.names.all()

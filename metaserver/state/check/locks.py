@@ -1,5 +1,7 @@
-"""The check of the lock table: no ended session holds a lock, no two held locks conflict, and no
-lock waits that could be granted."""
+"""Checks the lock table.
+
+No ended session holds a lock, no two held locks conflict, and no waiting lock could be granted.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -13,7 +15,7 @@ from ..tables.catalog import Tables
 
 
 def lock_findings(tables: Tables) -> Iterator[str]:
-    """Every finding, in words."""
+    """Yield a message for each finding."""
     held, waiting = [*tables.locks.all_held()], [*tables.locks.all_waiting()]
     for lock in held + waiting:
         yield from _one(tables, lock)
@@ -25,37 +27,37 @@ def lock_findings(tables: Tables) -> Iterator[str]:
     arbiter = Arbiter(tables.locks)
     for lock in waiting:
         if arbiter.may_be_granted(lock):
-            yield f"{_words(lock)}: nothing is in its way, and it still waits"
+            yield f"{_words(lock)}: nothing blocks it, but it still waits"
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:
-            yield f"an exclusive lock expired on inode {inode}: it is gone"
+            yield f"an exclusive lock expired on inode {inode}, which is missing"
     yield from _indices(tables, held, waiting)
 
 
 def _one(tables: Tables, lock: LockRecord) -> Iterator[str]:
     if tables.inodes.get(lock.inode) is None:
-        yield f"{_words(lock)}: the inode is gone"
+        yield f"{_words(lock)}: the inode is missing"
     if tables.sessions.get(lock.session) is None:
-        yield f"{_words(lock)}: the session is over"
+        yield f"{_words(lock)}: the session has ended"
     if not 0 <= lock.start < lock.end <= LOCK_END:
-        yield f"{_words(lock)}: there is no such range"
+        yield f"{_words(lock)}: the range is invalid"
     if max(lock.token, lock.ticket) > tables.totals.applied_index:
-        yield f"{_words(lock)}: its token or ticket is of an entry to come"
+        yield f"{_words(lock)}: its token or ticket is beyond the applied index"
 
 
 def _together(locks: list[LockRecord]) -> Iterator[str]:
-    """Which of them should not be held together. There may be thousands, so they are compared in
-    pairs only if some are wrong."""
+    """Report locks that must not be held together. There may be thousands, so they are compared in
+    pairs only if there is a conflict."""
     if _may_be_held(locks):
         return
     for one, other in combinations(locks, 2):
         if conflict(one, other) or (one.who == other.who and overlap(one, other)):
-            yield f"{_words(one)}: so has session {other.session} from {other.start}"
+            yield f"{_words(one)}: it overlaps a lock of session {other.session} from {other.start}"
 
 
 def _may_be_held(locks: list[LockRecord]) -> bool:
-    """Whether no exclusive one overlaps with another, nor any two of one owner: each is compared
-    with the end of those that begin before it."""
+    """Whether no exclusive lock overlaps another lock, and no two locks of one owner overlap. Each
+    lock is compared with the highest end of the locks that start before it."""
     end = exclusive_end = 0
     own_ends: dict[Owner, int] = {}
     for lock in sorted(locks, key=lambda lock: lock.start):
@@ -69,7 +71,7 @@ def _may_be_held(locks: list[LockRecord]) -> bool:
 
 
 def _indices(tables: Tables, held: list[LockRecord], waiting: list[LockRecord]) -> Iterator[str]:
-    """Check the indexes and counts that follow from the locks."""
+    """Check the indexes and counts that are derived from the locks."""
     wanted: Counter[bytes] = Counter()
     for lock in held:
         wanted[keys.tripled(keys.LOCKED_BY, lock.session, lock.owner, lock.inode)] += 1

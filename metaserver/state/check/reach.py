@@ -1,4 +1,4 @@
-"""Whether directories can be reached from the root of their volume."""
+"""Checks that directories can be reached from the root of their volume."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ from ..tables.inode import Inode, decoded
 from .finding import Finding
 
 REMEMBERED_MAX = 100_000
-"""Directories that are known to be reached. Most others are in one of these."""
+"""The size of the cache of reachable directories. Most others are children of a cached one."""
 
 
 class Reach:
@@ -21,7 +21,7 @@ class Reach:
         self._reached: set[int] = set()
 
     def check(self, directory: Inode, packed: bytes) -> Iterator[Finding]:
-        """Each directory in a ring is a finding. Without a parent it is one for another reason."""
+        """Report a directory that is in a cycle. Another check reports a missing parent."""
         if not directory.links or not self._is_in_ring(directory):
             return
         parent = self._tables.inodes.get(directory.parent)
@@ -32,7 +32,7 @@ class Reach:
         yield Finding(what, "it cannot be reached from a root", (repair,))
 
     def _is_in_ring(self, directory: Inode) -> bool:
-        """As in Brent's search for cycles, the anchor is moved up after 1, 2, 4, ... steps."""
+        """Brent's cycle detection: the anchor is moved up after 1, 2, 4, ... steps."""
         at, anchor, steps, limit = directory, directory.number, 0, 1
         while at.number not in self._reached and at.mounted_in:
             packed = self._tables.kv.get(numbered(INODE, at.mounted_in))

@@ -1,4 +1,4 @@
-"""In which order findings are repaired."""
+"""The order in which findings are repaired."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -8,11 +8,11 @@ from ..entries import CorrectCounts, CorrectRecords, CorrectUsage, RaiseNumbers,
 from .finding import Finding
 
 _ORDER = (RaiseNumbers, CorrectRecords, Reconnect, CorrectCounts, CorrectUsage)
-"""What cannot be reached, and what is in use, is known only when the records are right."""
+"""Reachability and usage can be determined only after the records are corrected."""
 
 
 def next_repairs(findings: Iterable[Finding]) -> list[Change[Any]]:
-    """What to do now. Then check again, until there is nothing to do."""
+    """Return the repairs to apply next. Check again afterwards, until no repairs remain."""
     repairs = [change for finding in findings for change in finding.repair]
     for kind in _ORDER:
         some: list[Change[Any]] = [change for change in repairs if isinstance(change, kind)]

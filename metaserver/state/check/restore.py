@@ -1,4 +1,4 @@
-"""Inodes that lost their own record, and others still refer to them."""
+"""Recreates the missing record of an inode to which other records still refer."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import pack
@@ -10,8 +10,9 @@ from ..tables.inode import Inode
 
 
 def restored(tables: Tables, number: int, kind: Kind, directory: Inode | None) -> RecordChange:
-    """A new record, for root only: who could use the file before is not known. The next check
-    corrects what follows from others, such as its size. ``directory``: where it has a name."""
+    """Return a new inode record that only root can access: the former permissions are unknown. The
+    next check corrects derived fields such as the size. ``directory``: where the inode has a
+    name."""
     time_ns = tables.totals.wall_ns or tables.totals.time_ns
     is_directory = kind is Kind.DIRECTORY
     mode, links = (0o700, 2) if is_directory else (0o600, 1)

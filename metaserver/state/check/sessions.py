@@ -1,4 +1,4 @@
-"""The check of sessions, of their budgets and of their modification logs. Pure."""
+"""Checks sessions, their budgets and their write-back logs. Pure."""
 
 from collections.abc import Iterator
 
@@ -7,27 +7,29 @@ from .finding import Finding, found
 
 
 def check_sessions(tables: Tables) -> Iterator[Finding]:
-    """Every finding."""
+    """Yield all findings."""
     nonces = {record.nonce: record.session for record in tables.sessions.all()}
     if nonces != dict(tables.sessions.all_nonces()):
-        yield found("sessions", "their nonces do not agree with them")
+        yield found("sessions", "the index of nonces does not match them")
     for session in set(tables.sessions.all_slots()) - set(nonces.values()):
-        yield found(f"slots of session {session}", "it is gone")
+        yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
-        yield found(f"budgets of session {session}", "it is gone")
+        yield found(f"budgets of session {session}", "the session has ended")
     yield from _modification_logs(tables)
 
 
 def _modification_logs(tables: Tables) -> Iterator[Finding]:
-    """The table looks up the log of an inode number by this order."""
+    """Check that the inode ranges increase: the table relies on this to find an inode's log."""
     taken = 0
     for log in tables.modlogs.all():
         if not taken <= log.first_inode <= log.next_inode <= log.end_inode:
             yield found(
-                f"modification log {log.number}",
-                f"it may make inodes {log.next_inode} to {log.end_inode - 1}, and those up to"
-                f" {taken} belong to earlier ones",
+                f"write-back log {log.number}",
+                f"it may create inodes {log.next_inode} to {log.end_inode - 1}, but those up to"
+                f" {taken} belong to earlier logs",
             )
         taken = log.end_inode
     if taken > tables.totals.next_inode:
-        yield found("modification logs", f"inodes up to {taken} are theirs, and were never given")
+        yield found(
+            "write-back logs", f"they reserve inodes up to {taken}, which were never issued"
+        )

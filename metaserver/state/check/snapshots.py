@@ -1,4 +1,4 @@
-"""The file-system check of what snapshots have. Pure."""
+"""Checks the records that are preserved for snapshots. Pure."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from ..tables.catalog import Tables
 
 
 def check_snapshots(tables: Tables) -> Iterator[str]:
-    """Every finding, in words."""
+    """Yield a message for each finding."""
     yield from _check_versions(tables)
     yield from _check_derived(tables)
     yield from _check_sums(tables)
@@ -22,18 +22,18 @@ def _check_versions(tables: Tables) -> Iterator[str]:
     pinned: Counter[int] = Counter()
     for key, epoch, value in tables.history.versions.all():
         if epoch not in epochs:
-            yield f"a record is kept for snapshot {epoch}: it is gone"
+            yield f"a record is preserved for snapshot {epoch}, which does not exist"
         if key[:1] == keys.MAP and value is not None:
             pinned[unpack(value)] += 1
     if pinned != dict(tables.history.pinned()):
-        yield "snapshots have other chunks than are noted"
+        yield "the chunks in snapshots differ from the pinned chunks"
     for handle in pinned:
         if tables.chunks.record(handle) is None:
-            yield f"chunk {handle} is in a snapshot, and is gone"
+            yield f"chunk {handle} is in a snapshot, but is missing"
 
 
 def _check_derived(tables: Tables) -> Iterator[str]:
-    """Each version has its index row and its charge, and there are no others."""
+    """Check that each version has its index row and its charge, and that no others exist."""
     versions = tables.history.versions
     rows = charges = 0
     for version in versions.all():

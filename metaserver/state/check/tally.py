@@ -1,16 +1,16 @@
-"""Counts of very many things, compared in little memory.
+"""Compares two counts for each of very many inodes, in little memory.
 
-To find out whether each inode has as many names as it says, both sides are added up: a hash of the
-inode's number, times how often it was counted. For whole ranges of inodes the sums of both sides
-are equal if all counts are, and otherwise almost never. Only inodes in other ranges are counted one
-by one, in a second pass.
+To check that each inode has as many names as links, each side sums a hash of the inode number
+multiplied by the count. For a range of inodes, the two sums are equal if all counts are equal, and
+otherwise almost never. Only the inodes in unequal ranges are counted individually, in a second
+pass.
 """
 
 from collections import defaultdict
 
 RANGES_MAX = 1 << 16
 COUNTED_MAX = 1 << 19
-"""So many inodes are counted one by one."""
+"""The maximum number of inodes that are counted individually."""
 _SALT = 0x5F1C
 
 
@@ -25,19 +25,20 @@ class Tally:
         self._unequal: frozenset[int] = frozenset()
 
     def add(self, inode: int, count: int) -> None:
-        """Count an inode; with a negative number on the other side."""
+        """Add to the count of an inode. The other side adds negative counts."""
         self._sums[inode // self._span] += count * hash((inode, _SALT))
 
     def suspect(self, inode: int) -> None:
-        """Count this one in any case."""
+        """Include an inode in the second pass, whatever the sums are."""
         self._suspects.add(inode // self._span)
 
     def __contains__(self, inode: int) -> bool:
-        """Whether the counts of an inode may differ, as far as they can be counted one by one."""
+        """Whether the second pass covers an inode: its counts may differ, and it is within the
+        limit."""
         return inode // self._span in self._unequal
 
     def compare(self) -> list[range]:
-        """Everything is counted. The ranges of inodes whose counts may differ, in order."""
+        """After the first pass, return the ranges of inodes whose counts may differ, in order."""
         found = {place for place, difference in self._sums.items() if difference} | self._suspects
         some = sorted(found)[: COUNTED_MAX // self._span + 1]
         self._unequal = frozenset(some)

@@ -1,4 +1,4 @@
-"""The check of the trash: what is in it, counted for each volume. Pure."""
+"""Checks the trash: its names, and its usage in each volume. Pure."""
 
 from collections.abc import Iterator
 
@@ -8,25 +8,27 @@ from ..tables.catalog import Tables
 from ..tables.trash import InTrash
 from .finding import Finding, found, unchanged
 
-_PURGE = "This ends when its hour of the trash expires. Report it, with the logs of the metaservers"
+_PURGE = "This ends when its hourly directory is purged. Report it, with the metaservers' logs"
 
 
 def check_trash(tables: Tables) -> Iterator[Finding]:
-    """Every finding."""
+    """Yield all findings."""
     yield from _check_counters(tables)
     yield from _check_names(tables)
 
 
 def _check_names(tables: Tables) -> Iterator[Finding]:
-    """Files and their names in the trash refer to each other."""
+    """Check that files and their names in the trash refer to each other."""
     tree = tables.trash.tree
     for key, _ in tables.kv.scan(keys.TRASH_INODE):
         number = keys.last_number(key)
         deleted, names = tree.deleted(number), sum(1 for _ in tree.directories_of(number))
         if tables.inodes.get(number) is None:
-            yield Finding(f"inode {number}", "it is gone, and has a name in the trash", (), _PURGE)
+            yield Finding(
+                f"inode {number}", "it is missing, but has a name in the trash", (), _PURGE
+            )
         elif deleted is not None and deleted.names != names:
-            reason = f"it has {names} names in the trash, and counts {deleted.names}"
+            reason = f"it has {names} names in the trash, but its count is {deleted.names}"
             yield Finding(f"inode {number}", reason, (), _PURGE)
     for key, packed in tables.kv.scan(keys.TRASHED):
         number = keys.last_number(key)
@@ -34,11 +36,11 @@ def _check_names(tables: Tables) -> Iterator[Finding]:
         has_name = tree.has_name(number) or tables.trash.bins.names_of(number)
         if not has_name and tables.kv.get(orphan) is None:
             changes = unchanged(key, packed), RecordChange(orphan, None, b"")
-            yield found(f"inode {number}", "it is in the trash, and has no name there", *changes)
+            yield found(f"inode {number}", "it is in the trash, but has no name there", *changes)
 
 
 def _check_counters(tables: Tables) -> Iterator[Finding]:
-    """The counters of volumes that are wrong."""
+    """Check the trash counters of each volume."""
     counted: dict[int, InTrash] = {}
     for key, _ in tables.kv.scan(keys.TRASHED):
         inode = tables.inodes.get(keys.last_number(key))

@@ -1,4 +1,4 @@
-"""What is in use, counted: in all, and in each volume. It is compared with the counters."""
+"""Counts the usage of the cluster and of each volume, and compares it with the stored counters."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from .finding import Finding
 
 
 class Usage:
-    """What was counted so far."""
+    """The usage counted so far."""
 
     def __init__(self) -> None:
         self.chunks = 0
@@ -27,7 +27,7 @@ class Usage:
         self.inode_max = inode.number
 
     def compare(self, tables: Tables) -> Iterator[Finding]:
-        """One finding has all wrong counters."""
+        """Compare with the stored counters. One finding covers all wrong usage counters."""
         totals, reasons = tables.totals, []
         inodes, stored = self._inodes.total(), self._stored.total()
         right = {
@@ -56,7 +56,7 @@ class Usage:
             yield Finding("counters", f"there are {'; '.join(reasons)}", (repair,))
         if totals.next_inode <= self.inode_max or totals.next_handle <= self.handle_max:
             reason = (
-                f"inode {totals.next_inode} and chunk {totals.next_handle} are the next ones, and"
+                f"inode {totals.next_inode} and chunk {totals.next_handle} are issued next, but"
                 f" those up to {self.inode_max} and {self.handle_max} are in use"
             )
             raised = RaiseNumbers(self.inode_max + 1, self.handle_max + 1)

@@ -1,4 +1,4 @@
-"""The check of volumes: where their roots are. Their usage is counted in ``usage.py``. Pure."""
+"""Checks the roots and mount points of volumes. ``usage.py`` checks their usage. Pure."""
 
 from collections.abc import Iterator
 
@@ -15,7 +15,7 @@ from .finding import Finding, found
 
 
 def check_volumes(tables: Tables) -> Iterator[Finding]:
-    """Every finding."""
+    """Yield all findings."""
     for volume in tables.volumes.all():
         if volume.root != ROOT:
             yield from _check(tables, volume)
@@ -39,8 +39,10 @@ def _check(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
         if name is not None:
             right = pack(replace(volume, entry=name))
             changes = [RecordChange(key, tables.kv.get(key), right)]
-        yield found(what, f"it is not mounted where it says, in directory {parent}", *changes)
+        yield found(
+            what, f"it is not mounted under its recorded name in directory {parent}", *changes
+        )
     if volume.removed and parent:
-        yield found(what, f"it is removed, and mounted in directory {parent}")
+        yield found(what, f"it is removed, but still mounted in directory {parent}")
     if not volume.removed and not root.links:
         yield found(what, "its root has no name")

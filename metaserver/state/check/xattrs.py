@@ -1,4 +1,4 @@
-"""The check of access lists, which are extended attributes. Pure."""
+"""Checks ACLs, which are stored as extended attributes. Pure."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,7 @@ REMOVE_IT = "`setfacl --remove-all` removes it from the file"
 
 
 def check_access_lists(tables: Tables, right: Inode) -> Iterator[Finding]:
-    """Those of one inode. Its mode is corrected in ``right``."""
+    """Check the ACLs of one inode, and correct its mode in ``right``."""
     for name in acl.NAMES:
         value = tables.xattrs.get(right.number, name)
         if value is not None:
@@ -35,4 +35,4 @@ def _access_list(right: Inode, name: bytes, value: bytes) -> Iterator[Finding]:
     else:
         right.mode = right.mode & ~acl.PERMISSIONS | acl.mode_bits(entries)
     if not entries or (name == acl.ACCESS and acl.is_minimal(entries)):
-        yield Finding(what, "it says nothing", remedy=REMOVE_IT)
+        yield Finding(what, "it is empty, or equivalent to the mode", remedy=REMOVE_IT)

@@ -1,1 +1,1 @@
-"""File locks in the replicated state: tables, ranges, who is next."""
+"""File locks in the replicated state: the lock table, ranges, and the wait queue."""

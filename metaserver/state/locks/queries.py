@@ -26,8 +26,8 @@ def session_locks(tables: Tables, session: int) -> SessionLocks:
 
 
 def blocking_lock(tables: Tables, request: TestLock) -> LockList:
-    """The first held lock that conflicts with the request, with its neighbours of the same mode.
-    STALE_HANDLE when the inode is gone."""
+    """Return the first held lock that conflicts with the request, merged with its neighbours of the
+    same mode. STALE_HANDLE if the inode was deleted."""
     check_lock(request, request.session)
     tables.inodes.require(request.inode)
     wanted = LockRecord(
@@ -48,8 +48,8 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
 
 
 def list_locks(tables: Tables, inode: int, after: int, count_max: int) -> LockList:
-    """The locks of one inode, or of the inodes behind ``after``: as many as fit, at least those of
-    one inode."""
+    """List the locks of one inode, or of the inodes above ``after``: as many as fit, but at least
+    those of one inode."""
     hosts: dict[int, str] = {}
     if inode:
         tables.inodes.require(inode)

@@ -1,7 +1,7 @@
-"""Arithmetic of lock ranges: conflict, carve, cover, join. It knows no tables.
+"""Arithmetic of lock ranges: conflict, carve, cover, join. It does not use the tables.
 
 Two locks of one owner and kind never overlap, as in fcntl(2): "a process can hold only one type of
-lock on a file region". ``own`` is always such a list, by start.
+lock on a file region". ``own`` is always a list of such locks, sorted by start.
 """
 
 from collections.abc import Iterable
@@ -20,10 +20,10 @@ class Owner(NamedTuple):
 
 
 class LockRecord(NamedTuple):
-    """One lock: held when it has a ``token``, else waiting under its ``ticket``.
+    """One lock: held if it has a ``token``, otherwise waiting under its ``ticket``.
 
-    A held lock keeps the ticket under which it waited (0: it did not), so that a late Withdraw
-    learns that it was granted. ``after_loss``: see LockAnswer.
+    A held lock retains the ticket under which it waited (0: it did not wait), so that a late
+    Withdraw can report the grant. ``after_loss``: see LockAnswer.
     """
 
     inode: int
@@ -83,10 +83,10 @@ def replace(own: Iterable[LockRecord], lock: LockRecord) -> list[LockRecord]:
 
 
 def join(own: Iterable[LockRecord]) -> list[LockRecord]:
-    """Join neighbours of one mode to one lock, with the newest token.
+    """Merge adjacent locks of the same mode into one lock, with the newest token.
 
-    They must have one ticket, because a late Withdraw is answered with the lock that was granted
-    under it.
+    They must have the same ticket, because a late Withdraw is answered with the lock that was
+    granted under its ticket.
     """
     joined: list[LockRecord] = []
     for lock in own:
@@ -122,7 +122,7 @@ def extent(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord:
 
 
 def whole(lock: LockRecord) -> bool:
-    """Whether it covers the whole file, however long it becomes."""
+    """Whether a lock covers the whole file, however long the file becomes."""
     return lock.start == 0 and lock.end == LOCK_END
 
 

@@ -1,4 +1,4 @@
-"""What happens to the locks of a session that ends, for instance because its client died."""
+"""Releases the locks of a session that ends, for instance because its client has died."""
 
 from ....fs.messages.locks import LockKind
 from ..effects import Effect
@@ -7,11 +7,11 @@ from .wait_queue import Arbiter, Resource, resource_of
 
 
 def end_locks(locks: Locks, session: int, *, expired: bool, token: int) -> list[Effect]:
-    """Remove all held and waiting locks of a session. The answer has the effects for other
-    sessions.
+    """Remove all held and waiting locks of a session, and return the effects for other sessions.
 
     A session that held an exclusive lock when it expired may still be writing, and a holder that
-    was told of an earlier loss may not have acted on it. Both are noted for the next grant.
+    was notified of an earlier loss may not have acted on it. Both cases are flagged for the next
+    grant.
     """
     arbiter = Arbiter(locks)
     resources: set[Resource] = set()

@@ -5,14 +5,14 @@
 | ``h`` inode, kind, mode, size, start, session, owner | (end, pid, token, ticket, after_loss)     |
 | ``w`` inode, ticket                                  | (kind, mode, start, end, who, pid)        |
 | ``u`` session, owner, ticket                         | inode: where this owner waits             |
-| ``k`` session, owner, inode                          | how many locks this owner holds there     |
-| ``q`` session                                        | how many it holds and waits for           |
-| ``j`` inode, kind                                    | how many are held                         |
+| ``k`` session, owner, inode                          | number of this owner's locks on the inode |
+| ``q`` session                                        | number of held and waiting locks          |
+| ``j`` inode, kind                                    | number of held locks                      |
 | ``a`` inode                                          | nothing: an exclusive lock expired there  |
 
-``u``, ``k``, ``q`` and ``j`` follow from the others (``check/locks.py`` compares them). "who" is a
-session and an owner, mode is 1 for exclusive, size is the number of bits of a lock's length. So
-locks that overlap a range are found among thousands by a few short scans, one for each existing
+``u``, ``k``, ``q`` and ``j`` are derived from the others (``check/locks.py`` compares them). "who"
+is a session and an owner, mode is 1 for exclusive, size is the number of bits of a lock's length.
+So locks that overlap a range are found among thousands by a few short scans, one for each existing
 size.
 """
 
@@ -35,7 +35,7 @@ class Locks:
         self._kv = kv
         self._totals = totals
 
-    # --- of an inode
+    # --- by inode
 
     def held(self, inode: int, kind: LockKind) -> list[LockRecord]:
         """The held locks, by start."""
@@ -50,7 +50,7 @@ class Locks:
         for mode in modes:
             for size in self._sizes(inode, kind, mode):
                 prefix = keys.lock_prefix(inode, kind, mode, size)
-                first = max(0, start + 1 - (1 << size))  # earlier ones end before
+                first = max(0, start + 1 - (1 << size))  # earlier locks end before the range
                 for key, packed in self._kv.scan(prefix, prefix + first.to_bytes(8, "big")):
                     lock = _held(key, packed)
                     if lock.start >= end:
@@ -73,7 +73,7 @@ class Locks:
         return self._number(keys.paired(keys.HELD_COUNT, inode, kind))
 
     def count_of(self, who: Owner, inode: int) -> int:
-        """The number of locks of any kind that the owner with this number holds there."""
+        """The number of locks of any kind that an owner holds on an inode."""
         return self._number(keys.tripled(keys.LOCKED_BY, who.session, who.owner, inode))
 
     def waiting(self, inode: int, kind: LockKind) -> list[LockRecord]:
@@ -101,9 +101,9 @@ class Locks:
             self._kv.delete(key)
 
     def locked_after(self, inode: int) -> Iterator[int]:
-        """The inodes behind ``inode`` that have locks, by number.
+        """Yield the inodes above ``inode`` that have locks, in order.
 
-        Held locks are enough for that: a lock only waits where another one is held.
+        Scanning the held locks suffices: a lock waits only on an inode on which another is held.
         """
         while True:
             after = keys.lock_prefix(inode, 255)
@@ -113,7 +113,7 @@ class Locks:
             inode = keys.first_number(found[0])
             yield inode
 
-    # --- of an owner, of a session
+    # --- by owner and by session
 
     def waits_of(self, who: Owner) -> list[LockRecord]:
         """The waiting locks of one owner, by ticket."""
@@ -220,7 +220,7 @@ class Locks:
             assert lock is not None, key
             yield lock
 
-    # --- for a check
+    # --- for the state check
 
     def all_held(self) -> Iterator[LockRecord]:
         """Every held lock."""
@@ -238,7 +238,7 @@ class Locks:
             yield keys.last_number(key)
 
     def indices(self) -> Iterator[tuple[bytes, int]]:
-        """Every index and count that follows from the locks."""
+        """Every index row and count that is derived from the locks."""
         for prefix in (keys.WAITS_OF, keys.LOCKED_BY, keys.LOCK_COUNT, keys.HELD_COUNT):
             for key, packed in self._kv.scan(prefix):
                 yield key, int(unpack(packed))

@@ -1,14 +1,14 @@
-"""The wait queue: which locks can be granted, in which order, and which would be a deadlock.
+"""The wait queue: decides which locks are granted, in which order, and detects deadlocks.
 
-Waiting locks that conflict are granted in the order of their requests. Two kinds of locks block a
-waiting one: locks that are *held*, and waiting ones *ahead* of it. Waiting for held ones can be a
-deadlock. Waiting for those ahead cannot: no lock queues behind one whose owner waits for its own
-owner, directly or over others. In a cycle with such an edge, the youngest waiting lock finds that
-the rest of the cycle leads to its own owner, and overtakes.
+Waiting locks that conflict are granted in the order of their requests. A waiting lock is blocked by
+*held* locks, and by waiting locks *ahead* of it. Waiting for held locks can deadlock. Waiting for
+the locks ahead cannot: no lock queues behind a lock whose owner waits for its own owner, directly
+or transitively. In a cycle with such an edge, the youngest waiting lock detects that the rest of
+the cycle leads to its own owner, and overtakes.
 
-An owner counts as waiting when any of its threads waits: the server does not know which of them
-could run. So one cycle may close without a request that waits: a process waits in one thread, and
-another thread gets a lock. That is no deadlock, as this thread can release the lock again.
+An owner counts as waiting if any of its threads waits: the server does not know which threads could
+run. So a cycle may form without a waiting request: a process waits in one thread, and another
+thread acquires a lock. That is not a deadlock, as the second thread can release the lock.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,11 +20,11 @@ from .ranges import LockRecord, Owner, by_start, carve, conflict, overlap, repla
 from .table import Locks
 
 NEWEST = 1 << 64
-"""The ticket of a lock that has none yet: behind all others."""
+"""The ticket of a lock that has none yet. It sorts after all other tickets."""
 
 
 class Resource(NamedTuple):
-    """What is locked. Only locks of one kind on one inode can conflict."""
+    """The object of a lock. Only locks of one kind on one inode can conflict."""
 
     inode: int
     kind: LockKind
@@ -39,7 +39,8 @@ class Arbiter:
         self._waiting: dict[Resource, list[LockRecord]] = {}
         self._waits: dict[Owner, list[LockRecord]] = {}
         self._holders: dict[int, list[Owner]] = {}
-        """The owners that block a ticket. Both are needed many times between two changes."""
+        """The owners that block a ticket. This cache and ``_waits`` are read often between
+        changes."""
         self._granted: dict[int, list[tuple[int, int]]] = {}
 
     # --- queries
@@ -52,7 +53,7 @@ class Arbiter:
         return found
 
     def own(self, lock: LockRecord) -> list[LockRecord]:
-        """The locks that its owner holds in its range and next to it, by start."""
+        """The locks that the owner of ``lock`` holds in or adjacent to its range, by start."""
         if not self._locks.count_of(lock.who, lock.inode):
             return []
         found = self._locks.overlapping(
@@ -61,14 +62,14 @@ class Arbiter:
         return sorted((one for one in found if one.who == lock.who), key=by_start)
 
     def blockers(self, lock: LockRecord) -> Iterator[LockRecord]:
-        """The held locks that conflict with it."""
+        """The held locks that conflict with ``lock``."""
         modes = (True, False) if lock.exclusive else (True,)
         for one in self._locks.overlapping(*resource_of(lock), lock.start, lock.end, modes):
             if one.who != lock.who:
                 yield one
 
     def ahead(self, lock: LockRecord) -> Iterator[LockRecord]:
-        """The earlier waiting locks that conflict with it, by ticket."""
+        """The earlier waiting locks that conflict with ``lock``, by ticket."""
         for one in self.waiting(resource_of(lock)):
             if one.ticket >= lock.ticket:
                 return
@@ -76,35 +77,35 @@ class Arbiter:
                 yield one
 
     def is_free(self, lock: LockRecord) -> bool:
-        """Whether no held lock conflicts with it."""
+        """Whether no held lock conflicts with ``lock``."""
         return next(self.blockers(lock), None) is None
 
     def may_be_granted(self, lock: LockRecord) -> bool:
-        """Whether it can be granted now: no held lock conflicts with it, and it must overtake each
-        waiting lock that is ahead of it."""
+        """Whether ``lock`` can be granted: no held lock conflicts with it, and it must overtake
+        each waiting lock that is ahead of it."""
         return self.is_free(lock) and all(
             self._must_overtake(lock, one) for one in self.ahead(lock)
         )
 
     def would_deadlock(self, lock: LockRecord) -> bool:
-        """Whether an owner that blocks it waits for its own owner: a deadlock.
+        """Whether an owner that blocks ``lock`` waits for the owner of ``lock``: a deadlock.
 
-        Directly or over others, but only by held locks.
+        The wait may be direct or transitive, but only waits for held locks count.
         """
         return self._waits_for([one.who for one in self.blockers(lock)], lock.who, 0)
 
-    # --- who waits for whom
+    # --- the wait-for graph
 
     def _must_overtake(self, lock: LockRecord, one: LockRecord) -> bool:
-        """Whether it must overtake ``one``, which is ahead of it, because the owner of that waits
-        for its own.
+        """Whether ``lock`` must overtake ``one``, which is ahead of it, because the owner of
+        ``one`` waits for the owner of ``lock``.
 
-        Only the queue of locks older than ``lock`` counts. So the youngest one of a cycle
-        overtakes, and no other.
+        Only the queueing of locks older than ``lock`` counts. So only the youngest lock of a cycle
+        overtakes.
         """
         who = lock.who
         if not self._locks.holds_any(who) and not self._waits_elsewhere(lock):
-            return False  # no owner waits for this one
+            return False  # no owner waits for this owner
         return self._waits_for([one.who], who, lock.ticket)
 
     def _waits_elsewhere(self, lock: LockRecord) -> bool:
@@ -114,8 +115,8 @@ class Arbiter:
         return any(goal in step for step in self._walk(first, older_than))
 
     def _walk(self, first: Iterable[Owner], older_than: int) -> Iterator[list[Owner]]:
-        """The owners that they wait for, step by step, beginning with themselves. Tickets below
-        ``older_than`` also wait for those ahead of them."""
+        """Traverse the wait-for graph: yield the owners in ``first``, then step by step those that
+        they wait for. Tickets below ``older_than`` also wait for the locks ahead of them."""
         todo = list(dict.fromkeys(first))
         seen = {*todo}
         yield [*todo]
@@ -154,23 +155,26 @@ class Arbiter:
         self._holders.clear()
 
     def _resources_reached(self, first: Iterable[Owner]) -> set[Resource]:
-        """The resources on which these owners wait, and those that they wait for. If another owner
-        begins to wait for these, locks there may overtake others."""
+        """The resources awaited by these owners and by the owners that they wait for. If another
+        owner starts to wait for these owners, locks on those resources may overtake others."""
         reached = {one for step in self._walk(first, NEWEST) for one in step}
         return {resource_of(wait) for one in reached for wait in self._waits_of(one)}
 
     # --- changes
 
     def take(self, lock: LockRecord, token: int) -> LockRecord:
-        """Grant a lock. Other locks that can be granted after that get the same ``token``."""
+        """Grant a lock. Other locks that become grantable as a result get the same ``token``."""
         held, moved = self._grant(lock, token)
         self.grant_waiting(moved, token)
         return held
 
     def _grant(self, lock: LockRecord, token: int) -> tuple[LockRecord, set[Resource]]:
-        """Replace the locks that its owner held there. The answer also has the resources where
-        other locks may be granted after that: this one, if the old lock was stronger, and if its
-        owner waits as well, those on which the owners wait that it waits for."""
+        """Grant a lock, replacing its owner's locks in the range.
+
+        Also return the resources on which other locks may have become grantable: the lock's own
+        resource if the replaced lock was stronger and, if the owner is also waiting, the resources
+        that ``_resources_reached`` finds for it.
+        """
         after_loss = self._locks.is_lost(lock.inode)
         if after_loss:
             self._locks.set_lost(lock.inode, False)
@@ -185,13 +189,13 @@ class Arbiter:
         return held, moved
 
     def release(self, lock: LockRecord) -> None:
-        """Release what its owner holds in this range."""
+        """Release the locks of the owner of ``lock`` in its range."""
         own = self.own(lock)
         self._locks.change(own, carve(own, lock.start, lock.end))
         self._forget()
 
     def release_all(self, resource: Resource, session: int) -> list[LockRecord]:
-        """Release all locks of a session there. The answer has them."""
+        """Release and return all locks of a session on a resource."""
         held = [lock for lock in self._locks.held(*resource) if lock.session == session]
         for lock in held:
             self._locks.change([lock], [])
@@ -199,16 +203,16 @@ class Arbiter:
         return held
 
     def add_wait(self, lock: LockRecord, token: int) -> None:
-        """Add a waiting lock. The owners that block it, or those that they wait for, may overtake
-        others now: these get ``token``. (The owners that it queues behind may not, because the
-        queue of the youngest lock does not count.)"""
+        """Add a waiting lock. The owners that block it, or the owners that they wait for, may then
+        overtake others: their locks get ``token``. (The owners that it queues behind may not,
+        because the queueing of the youngest lock does not count.)"""
         self._locks.add_wait(lock)
         self._forget()
         self._waiting.pop(resource_of(lock), None)
         self.grant_waiting(self._resources_reached([one.who for one in self.blockers(lock)]), token)
 
     def drop_wait(self, lock: LockRecord) -> None:
-        """It waits no longer."""
+        """Remove a waiting lock from the queue."""
         self._locks.drop_wait(lock)
         self._forget()
         resource = resource_of(lock)
@@ -217,13 +221,13 @@ class Arbiter:
         ]
 
     def grant_waiting(self, resources: Iterable[Resource], token: int) -> None:
-        """Grant all waiting locks there that can be granted, the oldest first."""
+        """Grant all grantable waiting locks on these resources, the oldest first."""
         todo = {*resources}
         while not self._grant_oldest(todo, token):
             pass
 
     def _grant_oldest(self, todo: set[Resource], token: int) -> bool:
-        """One pass. False: begin again, because an older lock may be granted now."""
+        """Make one pass. False: start again, because an older lock may have become grantable."""
         waiting = [lock for resource in todo for lock in self.waiting(resource)]
         for lock in sorted(waiting, key=lambda lock: lock.ticket):
             if self.may_be_granted(lock):
@@ -236,7 +240,7 @@ class Arbiter:
         return True
 
     def effects(self) -> list[Effect]:
-        """The effects that tell sessions of granted locks."""
+        """The effects that notify sessions of granted locks."""
         return [LocksGranted(session, grants) for session, grants in self._granted.items()]
 
 

@@ -1,4 +1,4 @@
-"""One file per operation on the state. Importing them fills the registry."""
+"""The operations on the state, one per module. Importing them fills the registry."""
 
 from . import (  # noqa: F401
     access,

@@ -1,4 +1,4 @@
-"""Which machines may use the cluster: SecureCluster, AddAccess, RemoveAccess, UseToken."""
+"""Authorisation of machines: SecureCluster, AddAccess, RemoveAccess, UseToken."""
 
 from collections.abc import Sequence
 
@@ -23,7 +23,7 @@ EXPOSED_NAMES_MAX = 8
 
 @operation(SecureCluster)
 def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SecureCluster``."""
     _check_version(tables)
 
     def perform(context: Context) -> Message:
@@ -37,7 +37,7 @@ def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> P
 
 @operation(AddAccess)
 def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``AddAccess``."""
     check_secured(tables)
     check_no_replacement(tables)
     access = request.access
@@ -55,7 +55,7 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
         raise TideError(Code.EXISTS, f"access number {access.number:016x}")
     _check_no_member(tables, before, access.servers if may_change else ())
     if before is None and sum(1 for _ in tables.accesses.all()) >= ACCESSES_MAX:
-        raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the most")
+        raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the limit")
 
     def perform(context: Context) -> Message:
         if before is not None and before.number != access.number:
@@ -69,7 +69,7 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
 
 @operation(RemoveAccess)
 def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``RemoveAccess``."""
     check_secured(tables)
     found = tables.accesses.named(request.name)
     if found is None:
@@ -86,14 +86,14 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
 
 @operation(UseToken)
 def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``UseToken``."""
     check_secured(tables)
     waiting = (one for one in tables.accesses.all() if one.token and one.token == request.token)
     found = next(waiting, None)
     if found is None:
         raise TideError(
             Code.ACCESS_DENIED,
-            "this token was used already, or taken back, or is mistyped: `tidefs access add`"
+            "this token was used already, or revoked, or is mistyped: `tidefs access add`"
             " gives a new one, or `tidefs invite` for servers",
         )
     admitted = replace(found, token=b"")
@@ -110,7 +110,7 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
 
 
 def _remove(tables: Tables, access: Access) -> None:
-    """Remove an access with its keys, and note a machine that knows the authority's key."""
+    """Remove an access with its keys, and record a machine that knows the authority's key."""
     tables.accesses.remove(access)
     if tables.totals.version < AUTHORITY_REPLACEMENT:
         return
@@ -124,7 +124,7 @@ def _remove(tables: Tables, access: Access) -> None:
 
 
 def check_no_replacement(tables: Tables) -> None:
-    """IN_USE while the authority is being replaced: the approved keys stay the only ones."""
+    """Raise IN_USE while the authority is being replaced: no key may join the approved keys."""
     if tables.key_records.rotation().phase is not Phase.STEADY:
         raise TideError(
             Code.IN_USE,
@@ -134,25 +134,26 @@ def check_no_replacement(tables: Tables) -> None:
 
 
 def _check_version(tables: Tables) -> None:
-    """The leader asks first, so no such entry is in the log before."""
+    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
     if tables.totals.version < ACCESS:
-        raise TideError(  # nobody tries again after this code: an upgrade may take days
+        raise TideError(  # clients do not retry on this code: an upgrade may take days
             Code.NOT_SUPPORTED,
             "not all metaservers run the new release yet: upgrade the others first",
         )
 
 
 def check_secured(tables: Tables) -> None:
-    """TideError: the state does not say who may use the cluster."""
+    """Raise TideError unless the cluster is secured."""
     _check_version(tables)
     if tables.accesses.authority() is None:
-        raise TideError(Code.UNAVAILABLE, "everybody may use this cluster so far")
+        raise TideError(Code.UNAVAILABLE, "this cluster is not secured")
 
 
 def _check_no_member(
     tables: Tables, access: Access | None, kept: Sequence[tuple[str, int]] = ()
 ) -> None:
-    """A member of the group has all names and small files, whatever its access says."""
+    """Raise IN_USE if the machine runs a member of the group: a member has all names and small
+    files, whatever its access record says."""
     group = tables.servers.group()
     if access is None or group is None:
         return

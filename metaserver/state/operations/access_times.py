@@ -14,7 +14,7 @@ from .registry import Perform, operation
 
 @operation(NoteReadings)
 def note_readings(tables: Tables, request: NoteReadings, payload: Buffer) -> Perform:
-    """Inodes that are gone or have changed since are left alone."""
+    """Update the atimes. Inodes that were deleted or have changed since the read are skipped."""
     if len(request.readings) > READINGS_MAX:
         raise TideError(
             Code.INVALID, f"{len(request.readings)} readings; {READINGS_MAX} are the most"

@@ -22,7 +22,7 @@ SUCCESSIONS_MAX = 16
 
 @operation(RecordKey)
 def record_key(tables: Tables, request: RecordKey, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``RecordKey``."""
     check_replaceable(tables)
     record, records = request.record, tables.key_records
     _check_record(record)
@@ -44,7 +44,7 @@ def record_key(tables: Tables, request: RecordKey, payload: Buffer) -> Perform:
 
 @operation(BeginReplacement)
 def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``BeginReplacement``."""
     check_replaceable(tables)
     check_no_replacement(tables)
     for record in request.records:
@@ -74,7 +74,7 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
 
 @operation(ForceReplacement)
 def force_replacement(tables: Tables, request: ForceReplacement, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``ForceReplacement``."""
     check_replaceable(tables)
     rotation = tables.key_records.rotation()
 
@@ -88,7 +88,7 @@ def force_replacement(tables: Tables, request: ForceReplacement, payload: Buffer
 
 @operation(AdvanceReplacement)
 def advance_replacement(tables: Tables, request: AdvanceReplacement, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``AdvanceReplacement``."""
     check_replaceable(tables)
     rotation = tables.key_records.rotation()
     if rotation.phase is Phase.STEADY or rotation.phase != request.completed:
@@ -124,7 +124,7 @@ def advance_replacement(tables: Tables, request: AdvanceReplacement, payload: Bu
 
 
 def check_replaceable(tables: Tables) -> None:
-    """TideError: the cluster has no authority, or cannot record keys yet."""
+    """Raise TideError if the cluster has no authority, or cannot record keys yet."""
     if tables.totals.version < AUTHORITY_REPLACEMENT:
         raise TideError(
             Code.NOT_SUPPORTED,

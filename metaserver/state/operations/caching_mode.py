@@ -1,8 +1,7 @@
-"""The caching mode of a directory, which SetXattr and RemoveXattr change under a special name.
+"""A directory's consistency mode, which SetXattr and RemoveXattr change under a special name.
 
-It is a field of the inode, so each reply has it among the attributes. Entries of the directory do
-not inherit the field: clients look at the directories above a file, and take the mode of the
-nearest that has one.
+The mode is a field of the inode, so each reply has it among the attributes. Entries of the
+directory do not inherit the field: clients use the mode of a file's nearest ancestor that has one.
 """
 
 from ....fs.attributes import MODE_XATTR, Kind
@@ -20,8 +19,8 @@ from .registry import Perform
 def change_caching(
     tables: Tables, inode: Inode, value: bytes, flags: int = XattrFlags.NONE
 ) -> Perform:
-    """Set the caching mode of a directory; an empty ``value`` removes it. Flags as in SetXattr. The
-    mode of a volume is that of its root."""
+    """Set the consistency mode of a directory; an empty ``value`` removes it. Flags are as in
+    SetXattr. The mode of a volume is the mode of its root."""
     mode = value.decode("ascii", "replace")
     if inode.kind is not Kind.DIRECTORY:
         raise TideError(

@@ -27,7 +27,7 @@ PID_END = 1 << 32
 
 
 def check_name(name: bytes) -> None:
-    """Whether a name can be in a directory."""
+    """Check that a name is valid for a directory entry."""
     if len(name) > NAME_MAX_BYTES:
         raise TideError(
             Code.NAME_TOO_LONG, f"a name has at most {NAME_MAX_BYTES} bytes, not {len(name)}"
@@ -37,37 +37,37 @@ def check_name(name: bytes) -> None:
 
 
 def check_mode(mode: int) -> None:
-    """Permission bits."""
+    """Check that a mode has only permission bits."""
     if not 0 <= mode < MODE_END:
         raise TideError(Code.INVALID, f"mode {mode:#o} is more than permission bits")
 
 
 def check_caching(mode: str) -> None:
-    """The name of a caching mode, or none. Only clients know which modes exist."""
+    """Check the syntax of a consistency mode, which may be empty. Only clients know the modes."""
     if len(mode) > VOLUME_NAME_MAX or not all(c.isalnum() or c in "_-" for c in mode):
         raise TideError(Code.INVALID, f"{mode!r} cannot be the name of a mode")
 
 
 def check_owner(uid: int, gid: int) -> None:
-    """User and group id."""
+    """Check the range of a user id and a group id."""
     if not (0 <= uid < OWNER_END and 0 <= gid < OWNER_END):
         raise TideError(Code.INVALID, f"uid {uid} or gid {gid} is not a 32-bit number")
 
 
 def check_device(device: int) -> None:
-    """A device number."""
+    """Check the range of a device number."""
     if not 0 <= device < DEVICE_END:
         raise TideError(Code.INVALID, f"device {device} is not a 64-bit number")
 
 
 def check_time(time_ns: int | None) -> None:
-    """Nanoseconds since 1970, or none."""
+    """Check the range of an optional time, in nanoseconds since 1970."""
     if time_ns is not None and not -TIME_END <= time_ns < TIME_END:
         raise TideError(Code.INVALID, f"time {time_ns} ns is not a signed 64-bit number")
 
 
 def check_size(size: int | None) -> None:
-    """The size of a file, or none."""
+    """Check the range of an optional file size."""
     if size is None:
         return
     if size < 0:
@@ -79,7 +79,7 @@ def check_size(size: int | None) -> None:
 
 
 def check_xattr_name(name: bytes) -> None:
-    """The name of an extended attribute."""
+    """Check the name of an extended attribute."""
     if len(name) > XATTR_NAME_MAX_BYTES:
         raise TideError(
             Code.NO_BUFFER_ROOM,
@@ -90,7 +90,7 @@ def check_xattr_name(name: bytes) -> None:
 
 
 def check_space_for_link(inode: Inode) -> None:
-    """One more link to ``inode``."""
+    """Check that ``inode`` can have one more link."""
     if inode.links >= LINKS_MAX:
         raise TideError(
             Code.TOO_MANY_LINKS, f"inode {inode.number} has {inode.links}, which is the most"
@@ -98,7 +98,7 @@ def check_space_for_link(inode: Inode) -> None:
 
 
 def check_same_volume(inode: Inode, other: Inode) -> None:
-    """Names and chunks stay within one volume."""
+    """Raise CROSS_DEVICE for inodes of different volumes: names and chunks stay within one."""
     if inode.volume != other.volume:
         raise TideError(
             Code.CROSS_DEVICE,
@@ -108,7 +108,8 @@ def check_same_volume(inode: Inode, other: Inode) -> None:
 
 
 def check_no_mount_point(inode: Inode, where: str) -> None:
-    """The name of a volume's root can only be changed by mounting the volume elsewhere."""
+    """Raise IN_USE for a volume's root, whose name changes only by mounting the volume
+    elsewhere."""
     if inode.is_mount_point:
         raise TideError(Code.IN_USE, f"{where} is the root of a volume")
 
@@ -152,12 +153,12 @@ def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
 
 
 def check_not_in_trash(tables: Tables, request: Request[Any]) -> None:
-    """For writers a file in the trash is deleted."""
+    """Raise STALE_HANDLE for a write to a file in the trash, which counts as deleted."""
     if writes_to_trash(tables, request):
         raise TideError(Code.STALE_HANDLE, "the file was deleted")
 
 
 def check_no_snapshots(tables: Tables, inode: Inode, where: str) -> None:
-    """NOT_EMPTY for a directory that has snapshots: nobody would find them any more."""
+    """Raise NOT_EMPTY for a directory that has snapshots: they would become unreachable."""
     if inode.number in tables.history.directories:
         raise TideError(Code.NOT_EMPTY, f"{where} has snapshots: remove them first")

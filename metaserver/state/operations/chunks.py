@@ -23,7 +23,7 @@ def reserve_handles(tables: Tables, request: ReserveHandles, payload: Buffer) ->
     if not 0 < request.count <= RESERVATION_MAX:
         raise TideError(Code.INVALID, f"{request.count} handles cannot be reserved")
     if tables.totals.next_handle + request.count > NUMBER_MAX:
-        raise TideError(Code.NO_SPACE, "all chunk handles were given out")
+        raise TideError(Code.NO_SPACE, "all chunk handles are used up")
 
     def perform(context: Context) -> Message:
         first = tables.totals.next_handle
@@ -35,7 +35,7 @@ def reserve_handles(tables: Tables, request: ReserveHandles, payload: Buffer) ->
 
 @operation(CutTail)
 def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CutTail``."""
     chunk = tables.chunks.record(request.handle)
 
     def perform(context: Context) -> Message:
@@ -50,7 +50,7 @@ def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
 
 @operation(GrantChunk)
 def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform:
-    """The replicas took a new version, and removed the bytes from ``cut`` on."""
+    """Record that the replicas have adopted a new version, and were truncated to ``cut`` bytes."""
     handle, version = request.handle, request.version
     chunk = tables.chunks.record(handle)
     if chunk is None:
@@ -73,7 +73,7 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
 
 @operation(DoubtChunks)
 def doubt_chunks(tables: Tables, request: DoubtChunks, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``DoubtChunks``."""
 
     def perform(context: Context) -> Message:
         files = {tables.chunks.doubt(handle) for handle in request.handles}

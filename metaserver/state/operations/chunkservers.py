@@ -1,4 +1,4 @@
-"""What becomes of chunkservers: DrainServers, ForgetServers."""
+"""Draining and removal of chunkservers: DrainServers, ForgetServers."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -13,7 +13,7 @@ from .registry import Perform, operation
 
 @operation(DrainServers)
 def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
-    """See the request. NO_ENTRY when one of them is no chunkserver."""
+    """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
     _check_version(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     for server in request.servers:
@@ -31,7 +31,7 @@ def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Per
 
 @operation(ForgetServers)
 def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> Perform:
-    """See the request. Those that are not known are forgotten already."""
+    """Apply ``ForgetServers``. Unknown servers are ignored."""
     _check_version(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     gone = [server for server in request.servers if server in known]
@@ -46,6 +46,6 @@ def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> P
 
 
 def _check_version(tables: Tables) -> None:
-    """The leader asks first, so no such entry is in the log before."""
+    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
     if tables.totals.version < DRAINING:
         raise TideError(Code.UNAVAILABLE, "not all metaservers run the new release yet")

@@ -1,4 +1,4 @@
-"""The cluster itself: its format, its servers, its members, its version."""
+"""Operations on the cluster itself: its format, servers, members and version."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
@@ -31,9 +31,11 @@ def format_cluster(tables: Tables, request: FormatCluster, payload: Buffer) -> P
     check_mode(request.root_mode)
     check_owner(request.root_uid, request.root_gid)
     if not request.cluster:
-        raise TideError(Code.INVALID, "a cluster's id is not empty")
+        raise TideError(Code.INVALID, "a cluster's id must not be empty")
     if not 0 < request.replicas <= REPLICAS_MAX:
-        raise TideError(Code.INVALID, f"{request.replicas} copies; 1 to {REPLICAS_MAX} can be")
+        raise TideError(
+            Code.INVALID, f"the replica count must be 1 to {REPLICAS_MAX}, not {request.replicas}"
+        )
     totals = tables.totals
     if totals.cluster not in ("", request.cluster):
         raise TideError(Code.EXISTS, f"this is cluster {totals.cluster}, not {request.cluster}")
@@ -74,7 +76,7 @@ def admit_server(tables: Tables, request: AdmitServer, payload: Buffer) -> Perfo
 
 @operation(SetMembers)
 def set_members(tables: Tables, request: SetMembers, payload: Buffer) -> Perform:
-    """Consensus has decided this already, so there is nothing to check."""
+    """Store the configuration. Raft has already decided it, so there is nothing to check."""
 
     def perform(context: Context) -> Message:
         tables.servers.put_group(request.configuration)
@@ -85,7 +87,7 @@ def set_members(tables: Tables, request: SetMembers, payload: Buffer) -> Perform
 
 @operation(RaiseVersion)
 def raise_version(tables: Tables, request: RaiseVersion, payload: Buffer) -> Perform:
-    """See the request. The version only rises, so a repetition changes nothing."""
+    """Apply ``RaiseVersion``. The version only increases, so a repetition changes nothing."""
 
     def perform(context: Context) -> Message:
         check_version(request.version)  # its error ends this process, which must not continue
@@ -99,7 +101,7 @@ def raise_version(tables: Tables, request: RaiseVersion, payload: Buffer) -> Per
 
 @operation(SetSessionLease)
 def set_session_lease(tables: Tables, request: SetSessionLease, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SetSessionLease``."""
 
     def perform(context: Context) -> Message:
         tables.totals.lease_ms = request.lease_ms

@@ -1,4 +1,4 @@
-"""An administrator's decisions about the whole cluster: ChooseReplicaCount, SetWindows."""
+"""Cluster-wide settings: ChooseReplicaCount, SetWindows."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -14,7 +14,7 @@ from .registry import Perform, operation
 
 @operation(ChooseReplicaCount)
 def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``ChooseReplicaCount``."""
     _check_version(tables)
     if not 0 < request.replicas <= REPLICAS_MAX:
         raise TideError(
@@ -32,7 +32,7 @@ def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: B
 
 @operation(SetWindows)
 def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SetWindows``."""
     _check_version(tables)
 
     def perform(context: Context) -> Message:

@@ -16,8 +16,7 @@ from .resize import check_growth, resize
 
 @operation(Commit)
 def commit(tables: Tables, request: Commit, payload: Buffer) -> Perform:
-    """See the request. LAYOUT_CHANGED when the file was changed in a way that the writer does not
-    know."""
+    """Apply ``Commit``. LAYOUT_CHANGED if the file has changed without the writer's knowledge."""
     check_size(request.size)
     check_time(request.mtime_ns)
     if request.patches and request.chunks:
@@ -52,7 +51,7 @@ def _commit_chunks(tables: Tables, inode: Inode, request: Commit, size: int) -> 
     def perform(context: Context) -> Message:
         grows = size > inode.size
         if added and not inode.chunks:
-            tables.inline.set(inode, b"")  # the writer copied them into a chunk
+            tables.inline.set(inode, b"")  # the writer has copied the inline data into a chunk
         for chunk in added:
             tables.chunks.add(inode, chunk.index, chunk.handle, chunk.version)
         resize(tables, inode, size, context, {chunk.index for chunk in request.chunks})
@@ -97,7 +96,8 @@ def _patched(tables: Tables, inode: Inode, patches: list[Patch], payload: Buffer
 
 
 def _check_base(tables: Tables, inode: Inode, request: Commit) -> None:
-    """Check that the writer knew whether the file is inline, and its inline bytes."""
+    """Check that the writer's view of the file, inline or not, and of its inline data is
+    current."""
     if inode.chunks == 0:
         if request.chunks and request.inline_base != inode.data_version:
             raise _layout_changed(
@@ -122,7 +122,7 @@ def _new_among(tables: Tables, inode: Inode, chunks: list[NewChunk], size: int) 
 
 
 def _is_there(tables: Tables, inode: Inode, written: NewChunk, size: int) -> bool:
-    """Whether a written chunk is part of the file. LAYOUT_CHANGED when it cannot become one."""
+    """Whether a written chunk is already part of the file. LAYOUT_CHANGED if it cannot be added."""
     index, handle = written.index, written.handle
     if not (0 <= index < INDEX_END and written.version > 0):
         raise TideError(Code.INVALID, f"chunk {index} at version {written.version}")

@@ -1,4 +1,4 @@
-"""Corrections of what the check of the state found."""
+"""Operations that repair the findings of the state check."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
@@ -23,12 +23,12 @@ _CORRECTED = frozenset(
         keys.BACK_REFERENCE,
     )
 )
-"""The tables of files and volumes. Of the others something may also be in memory."""
+"""The tables of files and volumes. Other tables may also have data in memory."""
 
 
 @operation(CorrectRecords)
 def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CorrectRecords``."""
     _check_version(tables)
     for change in request.changes:
         if not change.key or change.key[0] not in _CORRECTED:
@@ -48,7 +48,7 @@ def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) ->
 
 @operation(Reconnect)
 def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
-    """See the request. The link count of a directory is left to the next check."""
+    """Apply ``Reconnect``. The link count of a directory is left to the next check."""
     _check_version(tables)
     _check_unchanged(tables, keys.numbered(keys.INODE, request.inode), request.record)
     inode = tables.inodes.require(request.inode)
@@ -89,7 +89,7 @@ def _make_home(tables: Tables, top: Inode, time_ns: int) -> Inode:
 
 @operation(CorrectCounts)
 def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CorrectCounts``."""
     _check_version(tables)
 
     def perform(context: Context) -> Message:
@@ -115,7 +115,7 @@ def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> P
 
 @operation(CorrectUsage)
 def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CorrectUsage``."""
     check_migrated(tables)
     amounts = [*map(int, request.amounts)]
 
@@ -131,10 +131,10 @@ def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Per
 
 @operation(RaiseNumbers)
 def raise_numbers(tables: Tables, request: RaiseNumbers, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``RaiseNumbers``."""
     _check_version(tables)
     if max(request.next_inode, request.next_handle) > keys.NUMBER_MAX:
-        raise TideError(Code.INVALID, f"{request} has no numbers behind it")
+        raise TideError(Code.INVALID, f"{request} exceeds the range of numbers")
 
     def perform(context: Context) -> Message:
         totals = tables.totals

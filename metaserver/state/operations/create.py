@@ -18,8 +18,8 @@ _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 @operation(Create)
 def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
-    """EXISTS when the name exists. If the request is not exclusive, an existing file is the
-    answer."""
+    """Create an inode. EXISTS if the name exists, except that a non-exclusive request returns an
+    existing regular file."""
     check_name(request.name)
     check_mode(request.mode)
     check_owner(request.uid, request.gid)

@@ -1,4 +1,4 @@
-"""Link: another name for a file, or the first one of a file that was created without."""
+"""Link: another name for a file, or the first name of a file that was created without one."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
@@ -14,8 +14,8 @@ from .registry import Perform, operation
 
 @operation(Link)
 def link(tables: Tables, request: Link, payload: Buffer) -> Perform:
-    """NOT_PERMITTED for a directory, NO_ENTRY for an inode that lost its last name, CROSS_DEVICE
-    for one of another volume."""
+    """Add a hard link. NOT_PERMITTED for a directory, NO_ENTRY for an inode that has lost its last
+    name, CROSS_DEVICE for an inode of another volume."""
     check_name(request.name)
     inode = tables.inodes.require(request.inode)
     if inode.kind is Kind.DIRECTORY:

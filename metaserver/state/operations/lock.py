@@ -1,4 +1,4 @@
-"""SetLock, Unlock and Withdraw: ranges of fcntl(2), files of flock(2), and the turn to append."""
+"""SetLock, Unlock and Withdraw: fcntl(2) range locks, flock(2) locks, and the append lock."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .registry import Perform, session_operation
 
 @session_operation(SetLock)
 def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
-    """WOULD_BLOCK, DEADLOCK, NO_LOCKS; STALE_HANDLE when the inode is gone.
+    """Grant or queue a lock. WOULD_BLOCK, DEADLOCK, NO_LOCKS; STALE_HANDLE for a deleted inode.
 
     A request that does not wait ignores the queue: it is granted if no held lock conflicts, as on a
     local disk.
@@ -54,7 +54,7 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
 
 @session_operation(Unlock)
 def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
-    """NO_LOCKS when it would split a lock in two, and the limit is reached."""
+    """Release a range. NO_LOCKS if that would split a lock in two and exceed the limit."""
     check_lock(request, session)
     if tables.inodes.get(request.inode) is None:
         return lambda context: Done()
@@ -75,7 +75,7 @@ def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
 
 @session_operation(Withdraw)
 def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
-    """STALE_HANDLE when the inode is gone."""
+    """Cancel a waiting lock. STALE_HANDLE if the inode was deleted."""
     inode = tables.inodes.require(request.inode)
     arbiter = Arbiter(tables.locks)
     lock = tables.locks.wait_of(request.inode, request.ticket)
@@ -91,7 +91,7 @@ def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
 
 
 def _with_effects(arbiter: Arbiter, perform: Perform) -> Perform:
-    """``perform``, with the effects for locks that were granted by it."""
+    """Wrap ``perform`` to add the effects for the locks that it grants."""
 
     def perform_with_effects(context: Context) -> Message | TideError:
         reply = perform(context)
@@ -131,8 +131,9 @@ def _wait(arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context) 
 def _convert(
     arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context, *, wait: bool
 ) -> Message | TideError:
-    """The old lock is released first, so waiting locks may be granted, and a request that does not
-    wait may end without any lock (flock(2)). So two conversions at once are no deadlock."""
+    """Convert a flock(2) lock. The old lock is released first, so waiting locks may be granted, and
+    a request that does not wait may end without any lock. So concurrent conversions cannot
+    deadlock."""
     arbiter.release(wanted)
     arbiter.grant_waiting([resource_of(wanted)], context.log_index)
     if arbiter.may_be_granted(wanted) if wait else arbiter.is_free(wanted):
@@ -161,7 +162,7 @@ def _answer(inode: Inode, lock: LockRecord | None) -> LockAnswer:
 def _check_space(
     tables: Tables, arbiter: Arbiter, lock: LockRecord, *, held: int = 0, waiting: int = 0
 ) -> None:
-    """NO_LOCKS when so many more would exceed the limit of the inode, or of the session."""
+    """Raise NO_LOCKS if the additional locks would exceed the limit of the inode or the session."""
     resource, what = resource_of(lock), f"inode {lock.inode}"
     of_session = tables.locks.count(lock.session)
     for count, more, most, where in (

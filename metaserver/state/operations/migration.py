@@ -1,8 +1,9 @@
 """The migration to cluster version 3, and the propagation of directory sizes.
 
-Operations maintain back references from ``RaiseVersion`` on. The migration adds those of older
-names in a pass over the listings, and then counts all inodes in a second pass. Its cursor is in the
-totals, so all members do the same, and a new leader continues where the last one stopped.
+Operations maintain back references from ``RaiseVersion`` on. The migration adds the back references
+of older names in a pass over the listings, and then counts all inodes in a second pass. Its cursor
+is in the totals, so all members perform the same steps, and a new leader continues where the
+previous one stopped.
 """
 
 from itertools import islice
@@ -22,7 +23,7 @@ from .registry import Perform, operation
 
 @operation(Migrate)
 def migrate(tables: Tables, request: Migrate, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``Migrate``."""
 
     def perform(context: Context) -> Message:
         continue_migration(tables, context)
@@ -39,7 +40,7 @@ def continue_migration(tables: Tables, context: Context) -> None:
     if totals.migration[:1] != keys.INODE:
         for key, packed in _next_records(tables, keys.LISTING, left):
             inode, name = unpack(packed)
-            # Not through the history: older snapshots have no back references to preserve.
+            # Bypass the history: older snapshots have no back references to preserve.
             tables.kv.put(key_of(inode, keys.first_number(key), keys.last_number(key)), name)
             left -= 1
         if not left:
@@ -53,7 +54,7 @@ def continue_migration(tables: Tables, context: Context) -> None:
 
 
 def _next_records(tables: Tables, table: bytes, most: int) -> list[tuple[bytes, bytes]]:
-    """The records behind the cursor, which moves to the last one."""
+    """Return the records after the cursor, and move the cursor to the last of them."""
     totals = tables.totals
     records = list(islice(tables.kv.scan(table, totals.migration), most))
     if records:
@@ -64,7 +65,7 @@ def _next_records(tables: Tables, table: bytes, most: int) -> list[tuple[bytes, 
 
 @operation(PropagateSizes)
 def propagate_sizes(tables: Tables, request: PropagateSizes, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``PropagateSizes``."""
 
     def perform(context: Context) -> Message:
         tables.sizes.propagate(PROPAGATED_AT_ONCE)

@@ -1,4 +1,4 @@
-"""MakeDirectory."""
+"""MakeDirectory: create a directory."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer

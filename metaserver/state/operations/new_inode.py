@@ -1,4 +1,4 @@
-"""New inodes, for all operations that create one: where they may be, and what they inherit."""
+"""Shared steps of the operations that create an inode: checks, and inherited attributes."""
 
 from ....fs import acl
 from ....fs.attributes import Kind
@@ -20,7 +20,7 @@ def check_new_entry(
     gid: int,
     stored_bytes: int = 0,
 ) -> Inode:
-    """The directory in which ``name`` can be created, for an inode that stores so many bytes."""
+    """Check that ``name`` can be created for an inode of ``stored_bytes``; return the directory."""
     check_name(name)
     check_mode(mode)
     check_owner(uid, gid)
@@ -34,7 +34,7 @@ def check_new_entry(
 def check_quotas(
     tables: Tables, directory: Inode, uid: int, gid: int, stored_bytes: int = 0
 ) -> None:
-    """OVER_QUOTA when a quota does not allow the inode that ``make_inode`` would create."""
+    """Raise OVER_QUOTA if a quota does not allow the inode that ``make_inode`` would create."""
     gid = directory.gid if directory.mode & acl.SET_GROUP_ID else gid
     tables.quotas.check(directory.volume, uid, gid, inodes=1, stored_bytes=stored_bytes)
 
@@ -49,12 +49,12 @@ def make_inode(
     context: Context,
     umask: int = 0,
 ) -> Inode:
-    """Create an inode in the volume of ``directory``. It has no name yet, and the caller puts it.
+    """Create an inode in the volume of ``directory``. It has no name yet; the caller stores it.
 
-    In a set-group-id directory it inherits the group, and a directory the bit, too (mount(8),
-    "grpid"). The kernel decides whether the caller may set that bit on a file, because the server
-    does not know the caller's groups. The inode inherits the default access list of the directory;
-    a symbolic link has no permissions of its own.
+    In a set-group-id directory the inode inherits the group, and a subdirectory also inherits the
+    bit (mount(8), "grpid"). The kernel decides whether the caller may set that bit on a file,
+    because the server does not know the caller's groups. The inode inherits the default ACL of the
+    directory; a symbolic link has no permissions of its own.
     """
     if directory.mode & acl.SET_GROUP_ID:
         gid = directory.gid
@@ -80,7 +80,7 @@ def make_inode(
 def add_entry(
     tables: Tables, directory: Inode, name: bytes, inode: Inode, context: Context
 ) -> Entry:
-    """Give an inode its name, put the inode and the directory, and answer with them."""
+    """Link an inode into a directory, store both inodes, and return their attributes."""
     tables.names.add(directory, name, inode, context.time_ns)
     tables.inodes.put(inode)
     tables.inodes.put(directory)

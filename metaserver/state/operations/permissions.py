@@ -1,6 +1,6 @@
-"""Modes and access lists of inodes, which always agree. See `fs/acl.py`. Pure.
+"""Keeps the mode and the ACLs of an inode consistent. See `fs/acl.py`. Pure.
 
-The caller puts the inode.
+The caller stores the inode.
 """
 
 from ....fs import acl
@@ -14,12 +14,12 @@ CAPABILITY = b"security.capability"
 
 
 def inherited(xattrs: Xattrs, directory: Inode) -> Acl | None:
-    """The default access list of a directory, if it has one."""
+    """The default ACL of a directory, if it has one."""
     return _stored(xattrs, directory, acl.DEFAULT)
 
 
 def begin(xattrs: Xattrs, inode: Inode, born: acl.Born) -> None:
-    """Store the access lists that a new inode begins with."""
+    """Store the initial ACLs of a new inode."""
     if born.access is not None:
         xattrs.put(inode, acl.ACCESS, acl.encode(born.access))
     if born.default is not None:
@@ -27,7 +27,7 @@ def begin(xattrs: Xattrs, inode: Inode, born: acl.Born) -> None:
 
 
 def set_mode(xattrs: Xattrs, inode: Inode, mode: int) -> None:
-    """chmod(2)."""
+    """Set the mode and update the access ACL, as chmod(2) does."""
     inode.mode = mode
     access = _stored(xattrs, inode, acl.ACCESS)
     if access is not None:
@@ -35,7 +35,7 @@ def set_mode(xattrs: Xattrs, inode: Inode, mode: int) -> None:
 
 
 def set_access(xattrs: Xattrs, inode: Inode, access: Acl) -> None:
-    """Set the access list of an inode, which has entries, and the mode that follows from it."""
+    """Set the access ACL of an inode, which must not be empty, and the mode that it implies."""
     inode.mode = (inode.mode & ~acl.PERMISSIONS) | acl.mode_bits(access)
     if acl.is_minimal(access):
         xattrs.delete(inode, acl.ACCESS)

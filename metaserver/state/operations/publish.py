@@ -17,7 +17,7 @@ from .resize import resize, stored_bytes_at
 
 @operation(Publish)
 def publish(tables: Tables, request: Publish, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``Publish``."""
     check_size(request.size)
     check_time(request.mtime_ns)
     inode = tables.inodes.file(request.inode)
@@ -61,7 +61,8 @@ def _source(tables: Tables, request: Publish, target: Inode) -> Inode | None:
 def _check_quotas(
     tables: Tables, target: Inode, source: Inode | None, size: int, payload_bytes: int
 ) -> None:
-    """The bytes of ``source`` count for its own user and group until they move."""
+    """Check the quotas. The data of ``source`` is charged to its own user and group until it
+    moves."""
     after, credit = payload_bytes, None
     if source is not None:
         after = stored_bytes_at(tables, source, size)

@@ -1,4 +1,4 @@
-"""Punch: make a hole in a file, and extend the file if asked to (fallocate(2))."""
+"""Punch: make a hole in a file, and extend the file on request (fallocate(2))."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -16,7 +16,7 @@ from .resize import check_growth, resize
 
 @operation(Punch)
 def punch(tables: Tables, request: Punch, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``Punch``."""
     check_size(request.size)
     check_size(request.end)
     if not 0 <= request.offset <= request.end:
@@ -46,7 +46,7 @@ def _in_hole(inode: Inode, request: Punch) -> range:
 def _make_hole(tables: Tables, inode: Inode, request: Punch, context: Context) -> None:
     offset, end, size = request.offset, request.end, inode.size
     if end >= size:
-        # Truncated and extended, so that uncommitted bytes behind the end never become visible.
+        # Truncate and extend, so that uncommitted bytes past the end never become visible.
         resize(tables, inode, offset, context)
         resize(tables, inode, size, context)
     elif inode.chunks:

@@ -1,4 +1,4 @@
-"""SetQuota, ReserveBudgets and ReleaseBudgets."""
+"""Operations on quotas and budgets: SetQuota, ReserveBudgets and ReleaseBudgets."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -29,7 +29,7 @@ _LARGEST = Used(BUDGET_MAX_BYTES, BUDGET_MAX_INODES)
 
 @operation(SetQuota)
 def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SetQuota``."""
     check_migrated(tables)
     owner, quotas = Owner(request.volume, request.kind, request.id), tables.quotas
     _check_owner(tables, owner)
@@ -59,7 +59,7 @@ def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
 
 @session_operation(ReserveBudgets)
 def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Perform:
-    """A budget never shrinks here, because its client may be using it."""
+    """Reserve budgets for a session. This never shrinks a budget, which the client may be using."""
     check_migrated(tables)
     if tables.sessions.get(session) is None:
         raise TideError(Code.SESSION_EXPIRED, f"session {session}")
@@ -80,7 +80,7 @@ def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Pe
 
 @operation(ReleaseBudgets)
 def release_budgets(tables: Tables, request: ReleaseBudgets, payload: Buffer) -> Perform:
-    """A session without budgets is no error, because a repetition must not fail."""
+    """Release a session's budgets. Having none is not an error: a repetition must not fail."""
 
     def perform(context: Context) -> Message:
         tables.quotas.budgets.release(request.session)
@@ -97,7 +97,8 @@ def _check_owner(tables: Tables, owner: Owner) -> None:
 
 
 def _share(tables: Tables, owner: Owner, session: int) -> Used:
-    """A part of what is neither used nor reserved for other sessions."""
+    """Return a session's share of the quota that is neither used nor reserved for other
+    sessions."""
     quotas = tables.quotas
     limit, used = quotas.limit(owner), quotas.used(owner)
     reserved = quotas.budgets.reserved(owner) or NOTHING

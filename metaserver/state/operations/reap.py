@@ -1,5 +1,4 @@
-"""Reap: delete orphans that no session has open, chunks that were detached from files, and what
-only removed snapshots needed."""
+"""Reap: delete unopened orphans, detached chunks, and the records of removed snapshots."""
 
 from ....fs.codec import Buffer
 from ....fs.messages.base import Done, Message
@@ -12,8 +11,8 @@ from .registry import Perform, operation
 
 @operation(Reap)
 def reap(tables: Tables, request: Reap, payload: Buffer) -> Perform:
-    """Inodes that are no orphans are left alone. If there are too many chunks for one entry, they
-    are detached: repeat the request until none are left."""
+    """Apply ``Reap``, ignoring inodes that are not orphans. If there are too many chunks for one
+    entry, they are detached: repeat the request until none are left."""
 
     def perform(context: Context) -> Message:
         dropped: list[int] = []

@@ -1,4 +1,4 @@
-"""NoteBackup and EndHold."""
+"""Operations for backup and recovery: NoteBackup and EndHold."""
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from .registry import Perform, operation
 
 @operation(NoteBackup)
 def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``NoteBackup``."""
     _check_version(tables)
 
     def perform(context: Context) -> Message:
@@ -26,7 +26,7 @@ def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform
 
 @operation(EndHold)
 def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``EndHold``."""
     _check_version(tables)
 
     def perform(context: Context) -> Message:

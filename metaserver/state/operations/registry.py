@@ -1,9 +1,8 @@
-"""The registry of operations, and how one is written.
+"""The registry of operations, and the structure of an operation.
 
-An operation is a function with two halves. The outer one decides: it reads the tables, raises
-TideError when the request cannot be carried out, and changes nothing. It returns the inner one,
-which makes the changes and cannot fail. So an error changes nothing, and a precheck is the outer
-half alone::
+An operation has two phases. The outer function *decides*: it reads the tables, raises TideError if
+the request cannot be applied, and changes nothing. It returns the inner function, which *performs*
+the changes and cannot fail. So an error changes nothing, and a precheck is the decide phase alone::
 
     @operation(Unlink)
     def unlink(tables: Tables, request: Unlink, payload: bytes) -> Perform:
@@ -13,8 +12,11 @@ half alone::
             return Removed(...)
         return perform
 
-One operation changes something and then fails: the conversion of a flock(2) releases the old lock,
-and may not get the new one. The inner half returns that error instead of raising it.
+One operation can fail after a change: the conversion of a flock(2) lock releases the old lock, and
+may not get the new one. Its perform phase returns that error instead of raising it.
+
+The texts of errors that can occur at cluster version 0 must not change: see ``ERROR_CODES_ONLY`` in
+``versions.py``.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ from .checks import check_not_in_trash
 Q = TypeVar("Q", bound=Request[Any])
 
 Perform: TypeAlias = Callable[[Context], Message | TideError]
-"""The inner half: makes the changes, and returns the reply."""
+"""The perform phase: makes the changes, and returns the reply."""
 
 Operation: TypeAlias = Callable[[Tables, Q, Buffer], Perform]
 
@@ -44,7 +46,7 @@ SessionOperation: TypeAlias = Callable[[Tables, Q, int], Perform]
 
 
 class Row(NamedTuple):
-    """A request, and the operation that carries it out, which is one of the two kinds."""
+    """A request type and its operation. Exactly one of the two operation fields is set."""
 
     request: type[Request[Any]]
     operation: Operation[Any] | None = None
@@ -69,7 +71,7 @@ def operation(request: type[Q]) -> Callable[[Operation[Q]], Operation[Q]]:
 def session_operation(
     request: type[Q],
 ) -> Callable[[SessionOperation[Q]], SessionOperation[Q]]:
-    """As ``operation``, for a function that gets the session."""
+    """Register a function that receives the session as the operation for ``request``."""
 
     def register(function: SessionOperation[Q]) -> SessionOperation[Q]:
         assert request.METHOD not in OPERATIONS, request.__name__
@@ -93,7 +95,7 @@ def logged_request(method: int, fields: list[object]) -> Request[Any]:
 def decide(
     tables: Tables, request: Request[Any], payload: Buffer, session: int = NO_SESSION
 ) -> Perform:
-    """Run the outer half of the operation for ``request``."""
+    """Run the decide phase of the operation for ``request``."""
     if session != NO_SESSION and (machine := tables.sessions.machine(session)):
         check_rights(tables, machine, request)
     if tables.totals.version >= UNCHANGED_IN_TRASH:

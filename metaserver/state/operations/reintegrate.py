@@ -1,4 +1,4 @@
-"""BeginLog and Reintegrate: changes from a client's modification log become part of the state."""
+"""BeginLog and Reintegrate: apply the changes in a client's write-back log to the state."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -37,7 +37,7 @@ from .registry import Perform, decide, operation, session_operation
 
 @session_operation(BeginLog)
 def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
-    """The number of the log is this entry's index."""
+    """Start a write-back log, whose number is this entry's index."""
 
     def perform(context: Context) -> Message:
         ended = tables.modlogs.get(request.ended)
@@ -54,8 +54,7 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
 
 @operation(Reintegrate)
 def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perform:
-    """Each change sees the results of those before it. A refused change does not stop the
-    others."""
+    """Apply a batch of changes in order. A refused change does not stop the others."""
     log = tables.modlogs.require(request.log)
     if request.batch == log.batch and log.batch:
         return lambda context: last_reply(log)

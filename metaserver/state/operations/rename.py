@@ -26,7 +26,7 @@ _FLAGS = int(RenameFlags.NOREPLACE | RenameFlags.EXCHANGE | RenameFlags.WHITEOUT
 
 
 class _Place:
-    """A name in a directory, and its inode."""
+    """A name in a directory, and its inode if the name exists."""
 
     def __init__(self, tables: Tables, directory: Inode, name: bytes) -> None:
         self.directory = directory
@@ -35,7 +35,7 @@ class _Place:
         self.inode = None if self.dentry is None else tables.inodes.require(self.dentry.inode)
 
     def required(self) -> tuple[Dentry, Inode]:
-        """Entry and inode; NO_ENTRY when there are none."""
+        """Return the entry and the inode; NO_ENTRY if the name does not exist."""
         if self.dentry is None or self.inode is None:
             raise TideError(Code.NO_ENTRY, str(self))
         return self.dentry, self.inode
@@ -46,9 +46,9 @@ class _Place:
 
 @operation(Rename)
 def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
-    """NOREPLACE: EXISTS when the new name exists. EXCHANGE: both names must exist. WHITEOUT: a
-    character device 0:0 gets the old name, for overlay file systems. CROSS_DEVICE from one volume
-    to another, IN_USE for the root of one."""
+    """Rename an entry. NOREPLACE: EXISTS if the new name exists. EXCHANGE: both names must exist.
+    WHITEOUT: a character device 0:0 gets the old name, for overlay file systems. CROSS_DEVICE
+    between volumes, IN_USE for the root of a volume."""
     if is_in_trash(request.parent) or is_in_trash(request.new_parent):
         raise TideError(Code.CROSS_DEVICE, "what is in the trash is copied, as by mv(1)")
     check_name(request.name)
@@ -72,7 +72,7 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
             check_no_mount_point(place.inode, str(place))
     check_same_volume(moved, new_directory)
     if new.inode is not None and new.inode.number == moved.number:
-        # POSIX rename: two names of one file both stay.
+        # POSIX: if both names are links to the same file, rename does nothing.
         same = moved.attributes()
         nothing = RenameDone(same, directory.attributes(), new_directory.attributes(), same)
         return lambda context: nothing

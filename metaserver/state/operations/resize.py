@@ -16,8 +16,8 @@ def check_growth(
     added: Collection[int] = (),
     dropped: range = range(0),
 ) -> None:
-    """OVER_QUOTA when a quota does not allow a file with chunks at this size. ``added`` and
-    ``dropped`` are the indexes of chunks that it will have more and less."""
+    """Raise OVER_QUOTA if a quota does not allow a file with chunks to have this size. ``added``
+    and ``dropped`` are the indexes of the chunks that it gains and loses."""
     if inode.chunks or added:
         after = tables.chunks.stored_bytes_after(inode, size, added, dropped)
         growth = after - inode.stored_bytes
@@ -36,13 +36,14 @@ def resize(
     tables: Tables, inode: Inode, size: int, context: Context, written: Collection[int] = ()
 ) -> None:
     """Truncate or extend a file. ``written``: the indexes of chunks that were just written. The
-    caller puts the inode.
+    caller stores the inode.
 
-    Extending stores nothing: missing bytes read as zeros. The chunk that had the end may have
-    uncommitted bytes behind it, of a writer that died. Unless that chunk was just written, a cut is
-    noted there, so that they never become visible. Shrinking truncates the stored bytes of an
-    inline file, or removes the chunks behind the new end and notes a cut at the chunk that has the
-    end. A file without chunks is inline again.
+    Extending stores nothing: missing bytes read as zeros. The chunk that contained the end of the
+    file may have uncommitted bytes past that end, from a writer that died. Unless that chunk was
+    just written, a pending truncation is recorded for it, so that these bytes never become visible.
+    Shrinking truncates the data of an inline file, or removes the chunks past the new end and
+    records a pending truncation for the chunk that contains the end. A file without chunks is
+    inline again.
     """
     shrinks, before = size < inode.size, inode.size
     inode.size = size

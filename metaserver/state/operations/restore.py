@@ -23,7 +23,7 @@ from .registry import Perform, operation
 
 @operation(Restore)
 def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``Restore``."""
     source = source_of(tables, request.parent)
     check_name(request.new_name)
     if request.flags & ~int(RenameFlags.NOREPLACE):
@@ -44,7 +44,7 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
             or displaced.kind is Kind.DIRECTORY
             or displaced.number == entry.target
         ):
-            raise TideError(Code.CROSS_DEVICE, "only a file is restored in place of another one")
+            raise TideError(Code.CROSS_DEVICE, "a restore can only replace a file by a file")
     _check_fits(tables, entry, directory)
 
     def perform(context: Context) -> Message:
@@ -69,7 +69,8 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
 
 @operation(RestoreEntries)
 def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) -> Perform:
-    """See the request. A batch ends before an entry that does not fit; the next one fails."""
+    """Apply ``RestoreEntries``. A batch ends before an entry that exceeds a limit; the next batch
+    then fails."""
     source = source_of(tables, request.inode)
     if not source.restored_as or not 0 <= request.cookie <= source.next_cookie:
         raise TideError(Code.INVALID, "this directory in the trash is not being restored")
@@ -109,7 +110,7 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
 
 
 def source_of(tables: Tables, number: int) -> TrashDirectory:
-    """The directory from which names are restored. CROSS_DEVICE: they can only be copied."""
+    """Return the directory from which names are restored. CROSS_DEVICE: they can only be copied."""
     check_migrated(tables)
     if not is_in_trash(number) or not trash_view.is_in_tree(tables, number):
         raise TideError(Code.CROSS_DEVICE, "this part of the trash can only be copied")
@@ -119,8 +120,8 @@ def source_of(tables: Tables, number: int) -> TrashDirectory:
 def next_entries(
     tables: Tables, source: TrashDirectory, cookie: int
 ) -> Iterator[tuple[bytes, TrashEntry]]:
-    """The entries that one RestoreEntries visits. A range of cookies selects them, so the removal
-    of one brings in no other whose leases were not recalled."""
+    """The entries that one RestoreEntries visits. A range of cookies selects them, so removing an
+    entry does not pull in another whose leases were not recalled."""
     last = cookie + RESTORED_AT_ONCE
     return takewhile(lambda one: one[1].cookie <= last, tables.trash.tree.listing(source, cookie))
 
@@ -137,8 +138,8 @@ def _is_latest(tables: Tables, source: TrashDirectory, entry: TrashEntry) -> boo
 
 
 def _check_fits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
-    """OVER_QUOTA, TOO_MANY_LINKS. A file that is still open, or has another name, counts for the
-    quotas already."""
+    """Check that an entry can be restored: OVER_QUOTA, TOO_MANY_LINKS. A file that is still open,
+    or has another name, is already charged to the quotas."""
     if entry.is_directory:
         saved = trash_view.directory_at(tables, trash_view.number_of(entry))
         check_space_for_link(directory)
@@ -154,8 +155,8 @@ def _check_fits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
 def _take_out(
     tables: Tables, source: TrashDirectory, name: bytes, entry: TrashEntry, context: Context
 ) -> Inode:
-    """The inode that is to get a name; the caller puts it, and ``source``. A directory stays in
-    the trash with its entries."""
+    """Return the inode to be linked; the caller stores it and ``source``. A directory stays in the
+    trash with its entries."""
     if entry.is_directory:
         saved = trash_view.directory_at(tables, trash_view.number_of(entry))
         return _new_directory(tables, saved, context)

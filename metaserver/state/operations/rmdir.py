@@ -15,7 +15,7 @@ from .unlink import removal
 
 @operation(RemoveDirectory)
 def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) -> Perform:
-    """NOT_A_DIRECTORY, NOT_EMPTY, or IN_USE for the root of a volume."""
+    """Remove a directory. NOT_A_DIRECTORY, NOT_EMPTY, or IN_USE for the root of a volume."""
     if is_in_trash(request.parent):
         return discard(tables, request.parent, request.name, is_directory=True)
     check_name(request.name)

@@ -1,4 +1,4 @@
-"""StartSession and EndSession."""
+"""Operations on sessions: StartSession and EndSession."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -19,7 +19,7 @@ HOST_MAX_BYTES = 255
 
 @operation(StartSession)
 def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Perform:
-    """Answer with the living session of this nonce, or begin one."""
+    """Return the live session with this nonce, or start a session."""
     if len(request.nonce) != NONCE_BYTES + MACHINE_BYTES or tables.accesses.authority() is None:
         check_nonce(request.nonce)
     if len(request.host.encode()) > HOST_MAX_BYTES:
@@ -47,7 +47,7 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
 
 @operation(EndSession)
 def end_session(tables: Tables, request: EndSession, payload: Buffer) -> Perform:
-    """A session that has ended already is no error, because a repetition must not fail."""
+    """End a session. An ended session is not an error, because a repetition must not fail."""
 
     def perform(context: Context) -> Message:
         record = tables.sessions.get(request.session)

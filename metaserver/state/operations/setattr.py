@@ -1,8 +1,8 @@
-"""SetAttributes: chmod, chown, truncate and utimens in one.
+"""SetAttributes: chmod, chown, truncate and utimens in one request.
 
-A change of owner or group removes set-user-id and the like, for every caller (chown(2)), unless the
-request has a new mode as well. A change of the content removes them for some callers only: the
-client says whether.
+A change of owner or group clears set-user-id and similar privileges for every caller (chown(2)),
+unless the request also has a new mode. A change of the content clears them only for some callers,
+which the client indicates.
 """
 
 from ....fs.codec import Buffer
@@ -22,7 +22,7 @@ from .resize import resize, stored_bytes_at
 
 @operation(SetAttributes)
 def set_attributes(tables: Tables, request: SetAttributes, payload: Buffer) -> Perform:
-    """A size changes mtime unless the request has one; every request changes ctime."""
+    """Set attributes. A size updates mtime unless the request has one; ctime is always updated."""
     _check(request)
     if request.size is None:
         inode = tables.inodes.require(request.inode)
@@ -58,7 +58,8 @@ def _check(request: SetAttributes) -> None:
 
 
 def _check_quotas(tables: Tables, inode: Inode, request: SetAttributes) -> None:
-    """A new user or group is charged with the whole inode, the others with its growth."""
+    """Check the quotas. A new user or group is charged for the whole inode, the other owners for
+    its growth."""
     uid = inode.uid if request.uid is None else request.uid
     gid = inode.gid if request.gid is None else request.gid
     size = inode.size if request.size is None else request.size

@@ -23,7 +23,7 @@ _EXTENDED_NUMBERS = range(NUMBER_END, EXTENDED_END)
 
 @operation(CreateSnapshot)
 def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CreateSnapshot``."""
     check_version(tables)
     if tables.totals.next_inode > INODE_END:
         raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
@@ -58,7 +58,7 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
 
 @operation(RemoveSnapshot)
 def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) -> Perform:
-    """See the request. The directory may be gone."""
+    """Apply ``RemoveSnapshot``. The directory may have been deleted."""
     found = tables.history.list.named(request.directory, request.name)
     if found is None:
         raise TideError(
@@ -78,7 +78,7 @@ def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) ->
 
 @operation(SetSchedule)
 def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perform:
-    """See the request. The directory may be gone when a schedule ends."""
+    """Apply ``SetSchedule``. The directory of a schedule that ends may have been deleted."""
     check_version(tables)
     if not (0 <= request.hourly <= SCHEDULED_MAX and 0 <= request.daily <= SCHEDULED_MAX):
         raise TideError(Code.INVALID, f"at most {SCHEDULED_MAX} snapshots of a kind can be kept")
@@ -101,7 +101,7 @@ def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perfo
 
 @operation(CopyOnWrite)
 def copy_on_write(tables: Tables, request: CopyOnWrite, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CopyOnWrite``."""
     chunk = tables.chunks.record(request.handle)
     if chunk is None or not tables.chunks.is_in_file(request.handle, chunk):
         raise TideError(Code.LAYOUT_CHANGED, f"chunk {request.handle:016x} is in no file")
@@ -117,7 +117,7 @@ def copy_on_write(tables: Tables, request: CopyOnWrite, payload: Buffer) -> Perf
 
 
 def check_version(tables: Tables) -> None:
-    """NOT_SUPPORTED as long as some metaserver does not know snapshots."""
+    """Raise NOT_SUPPORTED until all metaservers support snapshots."""
     if tables.totals.version < SNAPSHOTS:
         raise TideError(
             Code.NOT_SUPPORTED,
@@ -126,25 +126,25 @@ def check_version(tables: Tables) -> None:
 
 
 def described(record: SnapshotRecord) -> Snapshot:
-    """A snapshot, for clients."""
+    """Return a snapshot as clients see it."""
     return Snapshot(record.number, record.directory, record.name, record.made_ns)
 
 
 def _names_changed(tables: Tables, directory: Inode) -> None:
-    """Clients must look again whether there is ``.snapshots``, and what is in it."""
+    """Raise the directory's versions, so that clients revalidate ``.snapshots`` and its entries."""
     directory.change += 1
     directory.data_version += 1
     tables.inodes.put(directory)
 
 
 def _check_space(tables: Tables) -> None:
-    """NO_SPACE when there can be no other snapshot."""
+    """Raise NO_SPACE if no further snapshot can be created."""
     snapshots = tables.history.list
     count = len(snapshots.living)
     most = INDEXED_SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX
     if count >= most:
         raise TideError(
-            Code.NO_SPACE, f"there are {most} snapshots, which is the most: remove some"
+            Code.NO_SPACE, f"there are {most} snapshots, which is the limit: remove some"
         )
     is_full = count - snapshots.extended >= len(_FIRST_NUMBERS)
     if is_full and tables.totals.next_inode > EXTENDED_INODE_END:
@@ -157,7 +157,7 @@ def _check_space(tables: Tables) -> None:
 
 
 def _next_number(tables: Tables) -> int:
-    """One that was not in use for long: programs and clients may remember inode numbers.
+    """Choose a number that has long been unused: programs and clients may cache inode numbers.
 
     The numbers form a cycle. It includes the extended range if half of the first range is in use,
     which the limit before the migration rules out.

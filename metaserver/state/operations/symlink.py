@@ -1,4 +1,4 @@
-"""MakeSymlink."""
+"""MakeSymlink: create a symbolic link."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer

@@ -19,12 +19,13 @@ from .registry import Perform, operation
 from .snapshots import check_version
 
 KEPT_MAX_S = 60 * 24 * 3_600
-"""The hours of a volume are searched one by one."""
+"""The longest retention. It is limited because a volume's hourly directories are searched
+linearly."""
 
 
 @operation(SetTrash)
 def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SetTrash``."""
     check_version(tables)
     if not 0 <= request.seconds <= KEPT_MAX_S:
         raise TideError(Code.INVALID, f"the trash is kept for at most {KEPT_MAX_S // 86_400} days")
@@ -40,7 +41,7 @@ def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
 
 @operation(EmptyBin)
 def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``EmptyBin``."""
     found = next((one for one in tables.trash.bins.living if one.epoch == request.epoch), None)
 
     def perform(context: Context) -> Message:
@@ -53,7 +54,7 @@ def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
 
 @operation(PurgeHour)
 def purge_hour(tables: Tables, request: PurgeHour, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``PurgeHour``."""
 
     def perform(context: Context) -> Message:
         tables.trash.tree.purge(request.volume, request.hour, context)
@@ -63,15 +64,15 @@ def purge_hour(tables: Tables, request: PurgeHour, payload: Buffer) -> Perform:
 
 
 def bin_with(tables: Tables, number: int) -> Bin:
-    """The bin with this number. STALE_HANDLE: it was emptied."""
+    """Return the hourly directory of cluster version 2 with this number. STALE_HANDLE: purged."""
     found = tables.trash.bins.numbered(number)
     if found is None:
-        raise TideError(Code.STALE_HANDLE, "this part of the trash was emptied")
+        raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
     return found
 
 
 def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> Perform:
-    """Remove a name from a directory in the trash, for good."""
+    """Remove a name permanently from a directory in the trash."""
     is_top = split(parent)[0] == TRASH
     if not tables.totals.migrated_index or not (is_top or trash_view.is_in_tree(tables, parent)):
         return _discard_in_bin(tables, parent, name)
@@ -100,12 +101,12 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
 def _discard_in_bin(tables: Tables, parent: int, name: bytes) -> Perform:
     number, directory = split(parent)
     if number == TRASH:
-        raise TideError(Code.NOT_PERMITTED, "the trash is emptied in time")
+        raise TideError(Code.NOT_PERMITTED, "this directory is purged when it expires")
     where = bin_with(tables, number)
     found = tables.trash.bins.check_discard(where, directory, name)
     above = tables.trash.bins.inode(where, directory)
     if above is None:
-        raise TideError(Code.STALE_HANDLE, "this part of the trash was emptied")
+        raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
 
     def perform(context: Context) -> Message:
         tables.trash.bins.discard(where, directory, name, context)

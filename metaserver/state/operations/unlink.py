@@ -18,7 +18,7 @@ from .trash import discard
 
 @operation(Unlink)
 def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
-    """IS_A_DIRECTORY for a directory, as on Linux."""
+    """Remove a name. IS_A_DIRECTORY for a directory, as on Linux."""
     if is_in_trash(request.parent):
         return discard(tables, request.parent, request.name, is_directory=False)
     check_name(request.name)
@@ -35,7 +35,7 @@ def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
 def removal(
     tables: Tables, directory: Inode, name: bytes, dentry: Dentry, inode: Inode, payload: Buffer
 ) -> Perform:
-    """Remove the name, and answer with the new attributes."""
+    """Return the perform phase that removes a name and replies with the new attributes."""
 
     def perform(context: Context) -> Message:
         tables.trash.lost_name(directory, name, dentry, context, process=process_in(payload))

@@ -1,4 +1,4 @@
-"""CreateVolume, SetVolume, MountVolume and RemoveVolume."""
+"""Operations on volumes: CreateVolume, SetVolume, MountVolume and RemoveVolume."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
@@ -28,7 +28,7 @@ AMOUNT_END = 1 << 63
 
 @operation(CreateVolume)
 def create_volume(tables: Tables, request: CreateVolume, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``CreateVolume``."""
     check_mode(request.mode)
     check_owner(request.uid, request.gid)
     _check_settings(request.settings)
@@ -54,7 +54,7 @@ def create_volume(tables: Tables, request: CreateVolume, payload: Buffer) -> Per
 
 @operation(SetVolume)
 def set_volume(tables: Tables, request: SetVolume, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``SetVolume``."""
     _check_settings(request.settings)
     volume = tables.volumes.require(request.root)
     root = tables.inodes.require(request.root)
@@ -75,7 +75,7 @@ def set_volume(tables: Tables, request: SetVolume, payload: Buffer) -> Perform:
 
 @operation(MountVolume)
 def mount_volume(tables: Tables, request: MountVolume, payload: Buffer) -> Perform:
-    """See the request."""
+    """Apply ``MountVolume``."""
     volume = _movable(tables, request.root)
     root = tables.inodes.require(volume.root)
     directory = _place_for(tables, request.parent, request.entry)
@@ -95,8 +95,8 @@ def mount_volume(tables: Tables, request: MountVolume, payload: Buffer) -> Perfo
 
 @operation(RemoveVolume)
 def remove_volume(tables: Tables, request: RemoveVolume, payload: Buffer) -> Perform:
-    """An empty volume loses its root at once, and its record when none of its files is open. The
-    leader empties other volumes, and then repeats the request."""
+    """Remove a volume. An empty volume loses its root immediately, and its record once none of its
+    files is open. The leader empties any other volume, and then repeats the request."""
     volume = _movable(tables, request.root, removed=request.force)
     root = tables.inodes.get(volume.root)
     if root is not None and root.size and not request.force:
@@ -128,7 +128,7 @@ def _movable(tables: Tables, number: int, *, removed: bool = False) -> VolumeRec
 
 
 def _place_for(tables: Tables, parent: int, entry: bytes) -> Inode | None:
-    """The directory in which a volume can be mounted at ``entry``; None for nowhere."""
+    """Return the directory in which a volume can be mounted at ``entry``; None: not mounted."""
     if parent == 0:
         return None
     check_name(entry)
@@ -151,7 +151,7 @@ def _refuse_below_itself(tables: Tables, volume: VolumeRecord, directory: Inode)
 
 
 def _unmount(tables: Tables, volume: VolumeRecord, root: Inode, context: Context) -> Inode:
-    """Unmount a volume. The answer is the directory that it was mounted in, which is put."""
+    """Unmount a volume. Store and return the directory in which it was mounted."""
     directory = tables.inodes.require(root.parent)
     dentry = tables.names.require(directory, volume.entry)
     tables.names.remove(directory, volume.entry, dentry, context.time_ns)
@@ -164,7 +164,7 @@ def _unmount(tables: Tables, volume: VolumeRecord, root: Inode, context: Context
 def _mount(
     tables: Tables, root: Inode, directory: Inode | None, entry: bytes, context: Context
 ) -> Message:
-    """Mount a volume that is not mounted, and answer with its description."""
+    """Mount a volume that is not mounted, and return its description."""
     volume = tables.volumes.get(root.number)
     volume.entry = b"" if directory is None else entry
     tables.volumes.put(volume)

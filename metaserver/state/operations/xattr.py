@@ -1,4 +1,4 @@
-"""SetXattr and RemoveXattr. Access lists are attributes too, and change the mode (acl(5))."""
+"""SetXattr and RemoveXattr. ACLs are also extended attributes, and change the mode (acl(5))."""
 
 from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Kind
@@ -21,7 +21,7 @@ _SPACES = (b"user", b"trusted", b"security")
 
 @operation(SetXattr)
 def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
-    """CREATE: EXISTS when the attribute exists. REPLACE: NO_ATTRIBUTE when it does not."""
+    """Set an attribute. CREATE: EXISTS if it exists. REPLACE: NO_ATTRIBUTE if it does not."""
     name, value = request.name, request.value
     check_xattr_name(name)
     if request.flags not in (XattrFlags.NONE, XattrFlags.CREATE, XattrFlags.REPLACE):
@@ -63,9 +63,9 @@ def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
 
 @operation(RemoveXattr)
 def remove_xattr(tables: Tables, request: RemoveXattr, payload: Buffer) -> Perform:
-    """NO_ATTRIBUTE when there is none of that name, except for access lists.
+    """Remove an attribute. NO_ATTRIBUTE if it does not exist, except for ACLs.
 
-    The mode does not change when an access list is removed: its group bits are those of the mask.
+    The mode does not change when an ACL is removed: its group bits remain those of the mask.
     """
     name = request.name
     check_xattr_name(name)

@@ -1,4 +1,4 @@
-"""The space that is accounted to each snapshot: see ``SnapshotUsage``.
+"""The space that is charged to each snapshot: see ``SnapshotUsage``.
 
 Each preserved chunk and inline content has a *charge*, a record of its length. The sums of the
 charges are stored for each snapshot and for the cluster.
@@ -32,7 +32,7 @@ class HeldSpace:
         return self.counters.get(keys.numbered(keys.HELD_BYTES, epoch))[0]
 
     def length_of(self, handle: int) -> int:
-        """The length with which a chunk is charged; 0: it is not."""
+        """The length that is charged for a chunk; 0: none."""
         charges = self._kv.scan(keys.numbered(keys.CHARGE, handle))
         return max((int(unpack(packed)) for _, packed in charges), default=0)
 
@@ -66,7 +66,8 @@ class HeldSpace:
             self.counters.add(keys.numbered(keys.HELD_BYTES, one), (length,))
 
     def _length(self, version: Version) -> int:
-        """A chunk behind the end of its file, which version 2 may have preserved, counts whole."""
+        """The length to charge. A chunk past the end of its file, which cluster version 2 may have
+        preserved, counts in full."""
         if version.key[:1] == keys.INLINE:
             return len(version.value or b"")
         inode = self._reach.inode_at(keys.first_number(version.key), version.epoch)

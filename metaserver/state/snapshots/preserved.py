@@ -1,7 +1,7 @@
 """Preserved versions of records, by snapshot and by key.
 
 A version is stored under the epoch of a snapshot. A snapshot reads the first version at its own
-epoch or a later one, and otherwise the present record.
+epoch or a later one, and otherwise the current record.
 
 After the migration to cluster version 3 an index has the epochs of each key, so one seek finds that
 version. Versions from before the migration enter the index in the background. Until then their
@@ -21,20 +21,20 @@ from .snapshot_list import SnapshotList
 
 _PREFIX_BYTES = len(keys.numbered(keys.KEPT, 0))
 _SEPARATOR = b"\0"
-"""No name contains it, so the index has the order of the keys."""
+"""No name contains this byte, so the index sorts in key order."""
 _SUFFIX_BYTES = len(keys.numbered(_SEPARATOR, 0))
 _ABSENT = b""
 _THERE = b"\1"
 _COMPLETE = b"\xff"
-"""The cursor of the background pass, behind all versions."""
+"""The cursor of the completed background pass. It sorts after all versions."""
 _MERGED_MAX = 8
-"""With so few later snapshots, a scan of each one is faster than the index."""
+"""Up to this number of later snapshots, scanning each is faster than using the index."""
 _SKIPPED_MAX = 4
-"""After so many useless index rows of one key, a seek is faster."""
+"""After this number of irrelevant index rows of one key, a seek is faster."""
 
 
 class Version(NamedTuple):
-    """What a record was at a snapshot. ``value`` None: there was no such record."""
+    """The value of a record at a snapshot. ``value`` None: the record did not exist."""
 
     key: bytes
     epoch: int
@@ -86,7 +86,7 @@ class Versions:
         return None
 
     def value_at(self, key: bytes, epoch: int) -> bytes | None:
-        """What a record was at a snapshot."""
+        """The value of a record at a snapshot."""
         version = self.first(key, epoch)
         return self._kv.get(key) if version is None else version.value
 
@@ -105,13 +105,13 @@ class Versions:
     # --- by snapshot
 
     def of_epoch(self, epoch: int, prefix: bytes = b"", after: bytes = b"") -> Iterator[Version]:
-        """The versions that are stored under an epoch, behind the key ``after``, by key."""
+        """The versions that are stored under an epoch, with keys above ``after``, by key."""
         begin = keys.kept(epoch, after) if after else b""
         for key, stored in self._kv.scan(keys.kept(epoch, prefix), begin):
             yield Version(key[_PREFIX_BYTES:], epoch, _value(stored))
 
     def all(self, after: bytes = b"") -> Iterator[Version]:
-        """All versions behind a stored key, by epoch and key."""
+        """All versions after a stored key, by epoch and key."""
         for key, stored in self._kv.scan(keys.KEPT, after):
             yield Version(key[_PREFIX_BYTES:], keys.first_number(key), _value(stored))
 
@@ -129,8 +129,8 @@ class Versions:
     def _from_index(
         self, epoch: int, later: int, prefix: bytes, after: bytes, stop: bytes
     ) -> Iterator[Version]:
-        """The index also has keys that only older snapshots need. If these are too many, scanning
-        the ``later`` snapshots takes less time than skipping them."""
+        """Scan the index. It also has keys that only older snapshots need; if there are too many,
+        scanning the ``later`` snapshots is faster than skipping those keys."""
         rows = self._kv.scan(keys.VERSION_INDEX + prefix, keys.VERSION_INDEX + after)
         seen, skipped, timeout = b"", 0, later * _MERGED_MAX
         while (found := next(rows, None)) is not None:

@@ -1,13 +1,13 @@
-"""Which snapshots contain an inode, and so need its data.
+"""Determines which snapshots contain an inode, and so need its data.
 
 A snapshot *reaches* an inode if, at its epoch, a chain of names led from its directory to the
-inode. The past never changes, so neither does this. The search follows the back references upwards.
-Each one was valid for a range of epochs, so the cost depends on the depth and on the renames, and
-not on the number of snapshots.
+inode. This never changes afterwards. The search follows the back references upwards. Each was valid
+for a range of epochs, so the cost depends on the depth and on the renames, not on the number of
+snapshots.
 
-Every doubt is decided in favour of the data. A snapshot from before the migration has no back
-references, and reaches its whole volume. All snapshots of a volume reach an inode whose search has
-more than REACH_STEPS_MAX steps.
+An undecided case preserves the data. A snapshot from before the migration has no back references,
+and reaches its whole volume. All snapshots of a volume reach an inode whose search takes more than
+REACH_STEPS_MAX steps.
 """
 
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ class _Stay(NamedTuple):
 
 
 class Reach:
-    """Answers from the records alone; what it remembers only saves time."""
+    """Computes reachability from the records alone; its caches only save time."""
 
     def __init__(
         self, kv: KeyValue, snapshots: SnapshotList, versions: Versions, totals: Totals
@@ -50,15 +50,15 @@ class Reach:
         self._earlier_spans: dict[int, list[Version]] = {}
 
     def forget(self) -> None:
-        """Call this when snapshots, back references or spans change."""
+        """Clear the caches. Call this when snapshots, back references or spans change."""
         self._stays.clear()
         self._holders.clear()
         self._spans.clear()
         self._earlier_spans.clear()
 
     def reaches(self, snapshot: SnapshotRecord, inode: Inode) -> bool:
-        """Whether a snapshot has an inode, which is given as it was then. The root of another
-        volume is reached if it was mounted in the snapshot; its contents are not."""
+        """Whether a snapshot contains an inode, given in its version at that snapshot. The root of
+        another volume is reached if it was mounted in the snapshot; its contents are not."""
         if inode.volume != snapshot.volume:
             above = (
                 self.inode_at(inode.mounted_in, snapshot.epoch) if inode.is_mount_point else None
@@ -72,7 +72,7 @@ class Reach:
         return any(stay is None or stay.directory == snapshot.directory for stay in stays)
 
     def holder(self, key: bytes, until: int) -> int:
-        """The epoch of the newest living snapshot up to ``until`` that can read this record of the
+        """The epoch of the newest live snapshot up to ``until`` that can read this record of the
         chunk map or of inline data; 0: none can."""
         number = keys.first_number(key)
         epoch = newest_of(self._snapshots.living, until)
@@ -80,7 +80,7 @@ class Reach:
             return self._newest_reaching(number, epoch)
         place = keys.last_number(key)
         found = self._newest_reaching(number, self._last_showing(number, place, epoch))
-        # A place is part of its file for one unbroken range of epochs, which may begin later.
+        # A slot is part of its file for one contiguous range of epochs, which may begin later.
         return found if found and is_shown(self._spans_at(number, found), place) else 0
 
     def inode_at(self, number: int, epoch: int) -> Inode | None:
@@ -89,7 +89,7 @@ class Reach:
         return None if packed is None else decoded(packed)
 
     def _last_showing(self, number: int, place: int, epoch: int) -> int:
-        """The newest living snapshot up to ``epoch`` at which a place was part of the file. The
+        """The newest live snapshot up to ``epoch`` at which a slot was part of the file. The
         records of detached chunks are deleted later, and newer snapshots do not read them."""
         if not epoch or is_shown(self._spans_at(number, epoch), place):
             return epoch
@@ -153,7 +153,7 @@ class Reach:
                     )
 
     def _stays_of(self, number: int) -> tuple[list[_Stay], int]:
-        """The directories in which an inode has had a name, and the number of records for that."""
+        """The directories in which an inode has had a name, and the number of records read."""
         if number in self._stays:
             return self._stays[number]
         prefix = keys.numbered(keys.BACK_REFERENCE, number)

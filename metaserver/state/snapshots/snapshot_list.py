@@ -13,8 +13,8 @@ from ..kv import KeyValue
 
 
 class SnapshotRecord(Message):
-    """One snapshot. ``epoch`` is the index of the entry that made it. ``removed``: its preserved
-    records are still to be deleted. A snapshot that is not removed is *living*."""
+    """One snapshot. ``epoch`` is the index of the entry that created it. ``removed``: its preserved
+    versions await deletion. A snapshot that is not removed is *live*."""
 
     epoch: int
     number: int
@@ -33,11 +33,11 @@ class SnapshotList:
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
         self.epochs: list[int] = []
-        """Of living and of removed snapshots."""
+        """The epochs of live and removed snapshots."""
         self.living: list[int] = []
         self.removed: list[int] = []
         self.extended = 0
-        """How many living snapshots have a number in the extended range."""
+        """The number of live snapshots that have a number in the extended range."""
         self._floors: list[int] = []
         self._by_epoch: dict[int, SnapshotRecord] = {}
         self._by_number: dict[int, SnapshotRecord] = {}
@@ -54,7 +54,7 @@ class SnapshotList:
 
     @property
     def directories(self) -> Collection[int]:
-        """The directories that have living snapshots."""
+        """The directories that have live snapshots."""
         return self._by_directory.keys()
 
     def at(self, epoch: int) -> SnapshotRecord:
@@ -62,19 +62,19 @@ class SnapshotList:
         return self._by_epoch[epoch]
 
     def numbered(self, number: int) -> SnapshotRecord | None:
-        """The living snapshot with this number."""
+        """The live snapshot with this number."""
         return self._by_number.get(number)
 
     def named(self, directory: int, name: bytes) -> SnapshotRecord | None:
-        """The living snapshot of a directory with this name."""
+        """The live snapshot of a directory with this name."""
         return self._by_name.get((directory, name))
 
     def of_directory(self, directory: int) -> Sequence[int]:
-        """The epochs of the living snapshots of a directory."""
+        """The epochs of the live snapshots of a directory."""
         return self._by_directory.get(directory, ())
 
     def of_volume(self, volume: int) -> Sequence[int]:
-        """The epochs of the living snapshots in a volume."""
+        """The epochs of the live snapshots in a volume."""
         return self._by_volume.get(volume, ())
 
     def add(self, record: SnapshotRecord) -> None:
@@ -83,7 +83,7 @@ class SnapshotList:
         self._enter(record)
 
     def mark_removed(self, record: SnapshotRecord) -> None:
-        """Remove a living snapshot. Its record stays until ``forget``."""
+        """Remove a live snapshot. Its record stays until ``forget``."""
         epoch = record.epoch
         self._by_epoch[epoch] = replace(record, removed=True)
         self._put(self._by_epoch[epoch])

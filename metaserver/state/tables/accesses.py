@@ -1,4 +1,4 @@
-"""The machines that may use the cluster, and the authority that says who they are."""
+"""The machines that may use the cluster, and the certificate authority that identifies them."""
 
 from collections.abc import Iterator
 
@@ -9,13 +9,13 @@ from ..kv import KeyValue
 
 
 class Accesses:
-    """All of them, by number."""
+    """All access records, by number."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
 
     def authority(self) -> tuple[bytes, bytes] | None:
-        """Its certificate and its key, in PEM; None: everybody may use the cluster."""
+        """The authority's certificate and key, in PEM; None: the cluster is unsecured."""
         packed = self._kv.get(keys.AUTHORITY)
         if packed is None:
             return None
@@ -26,14 +26,14 @@ class Accesses:
         self._kv.put(keys.AUTHORITY, pack((certificate, key)))
 
     def get(self, number: int) -> Access | None:
-        """That of the machine with this number, if it has any."""
+        """The access record of the machine with this number, or None."""
         if not 0 < number <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.ACCESS, number))
         return None if packed is None else decode(Access, packed)
 
     def named(self, name: str) -> Access | None:
-        """That of the machine with this name, if it has any."""
+        """The access record of the machine with this name, or None."""
         return next((access for access in self.all() if access.name == name), None)
 
     def put(self, access: Access) -> None:
@@ -43,6 +43,6 @@ class Accesses:
         self._kv.delete(keys.numbered(keys.ACCESS, access.number))
 
     def all(self) -> Iterator[Access]:
-        """Every one, by number."""
+        """Every access record, by number."""
         for _, packed in self._kv.scan(keys.ACCESS):
             yield decode(Access, packed)

@@ -26,7 +26,7 @@ class BackReferences:
         self._kv = kv
 
     def of(self, inode: int, after: Link | None = None) -> Iterator[Link]:
-        """The names of an inode behind ``after``; without it the primary link comes first."""
+        """The names of an inode that follow ``after``; by default all, the primary link first."""
         start = b"" if after is None else key_of(inode, after.directory, after.cookie)
         for key, name in self._kv.scan(keys.numbered(keys.BACK_REFERENCE, inode), start):
             yield Link(int.from_bytes(key[9:17], "big"), keys.last_number(key), name)

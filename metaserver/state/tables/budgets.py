@@ -13,7 +13,7 @@ from .. import keys
 from ..kv import KeyValue
 
 Selection = tuple[int, ...]
-"""Owners by their first fields: all, those in a volume, or one."""
+"""A prefix of an Owner's fields, which selects all owners, those in a volume, or one."""
 
 
 class _Index:
@@ -81,7 +81,7 @@ class SessionBudgets:
             self._kv.delete(key)
 
     def release(self, session: int) -> None:
-        """The session has no budgets from now on."""
+        """Delete all budgets of a session."""
         self.put(session, {})
 
     def remove_volume(self, volume: int) -> None:

@@ -1,4 +1,4 @@
-"""The catalog of tables: all that operations work on, in one key-value store."""
+"""The catalog of all tables that operations use, in one key-value store."""
 
 import msgspec
 
@@ -33,7 +33,7 @@ from .xattrs import Xattrs
 
 
 class Tables:
-    """The tables. Memory has only the totals, and what can be derived from the records."""
+    """The tables. Memory holds only the totals, and data derived from the records."""
 
     def __init__(self, kv: KeyValue) -> None:
         packed = kv.get(keys.TOTALS)
@@ -73,7 +73,7 @@ class Tables:
 
 
 def check_migrated(tables: Tables) -> None:
-    """NOT_SUPPORTED until the migration to cluster version 3 is complete."""
+    """Raise NOT_SUPPORTED until the migration to cluster version 3 is complete."""
     if tables.totals.migrated_index:
         return
     if tables.totals.version < BACK_REFERENCES:
@@ -89,8 +89,8 @@ def applied_index_in(packed: bytes | None) -> int:
 
 
 def check_version(version: int) -> None:
-    """WRONG_PROTOCOL when this release does not know the rules of a version: its state would differ
-    from that of the rest of the group."""
+    """Raise WRONG_PROTOCOL if this release does not support a cluster version: its state would
+    diverge from the rest of the group."""
     if version > NEWEST:
         raise TideError(
             Code.WRONG_PROTOCOL,
@@ -105,7 +105,7 @@ _FIELDS = {
     1: Totals.__struct_fields__.index("snapshot"),
     2: Totals.__struct_fields__.index("migration"),
 }
-"""How many fields a version stores, because its releases read no others."""
+"""The number of fields stored at each cluster version, whose releases can read no others."""
 
 
 def _totals_in(packed: bytes | None) -> Totals:

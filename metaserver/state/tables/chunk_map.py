@@ -1,14 +1,14 @@
-"""The chunk map of a file, and how any number of chunks is detached from it in one step.
+"""The chunk map of a file, from which any number of chunks can be detached in one step.
 
-All members carry out an entry of the log at the same time, so its duration must not depend on the
-length of a file. A truncation of a long file therefore *detaches* its chunks: it leaves their
-records and notes them, and later entries delete them step by step, as ext4 does with its orphan
-list (``ext4_truncate``).
+All members apply a log entry at the same time, so its duration must not depend on the length of a
+file. A truncation of a long file therefore *detaches* its chunks: it leaves their records in place
+and marks the range, and later entries delete them incrementally, as ext4 does with its orphan list
+(``ext4_truncate``).
 
 Meanwhile there may be new chunks at the same indexes. So the map of a file has *generations*: the
-key of the chunk at an index has the place ``generation * END + index``. *Spans* tell which
-generation is valid from which index on. Nearly all files have only the first one, and no record of
-it.
+chunk at an index is keyed by the *slot* ``generation * END + index``. *Spans* record which
+generation is valid from which index on. Nearly all files have only the first generation, and no
+record of spans.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,7 +21,7 @@ from .. import keys
 from ..kv import KeyValue
 
 END = FILE_MAX_BYTES // CHUNK_BYTES
-"""Indexes are below it, so two generations never share a place."""
+"""The exclusive limit of indexes, so that two generations never share a slot."""
 
 Spans: TypeAlias = Sequence[tuple[int, int]]
 """(first index, generation), by index; the first one begins at 0."""
@@ -30,19 +30,19 @@ _NEVER_CUT: Spans = ((0, 0),)
 
 
 class Detached(NamedTuple):
-    """Neighbouring places of one generation, whose chunks were detached together."""
+    """Adjacent slots of one generation, whose chunks were detached together."""
 
     inode: int
     places: range
 
     def place_of(self, index: int) -> int | None:
-        """The place of the chunk that was at ``index``; None: it is not among these."""
+        """The slot of the chunk that was at ``index``; None: it is outside this range."""
         place = self.places.start // END * END + index
         return place if place in self.places else None
 
 
 def is_shown(spans: bytes | None, place: int) -> bool:
-    """Whether a place is part of a file that has this record of spans."""
+    """Whether a slot is part of a file that has this record of spans."""
     return _place_in(spans, place % END) == place
 
 
@@ -64,7 +64,7 @@ class ChunkMap:
         return self._handle(inode, self._place(inode, index))
 
     def key_of(self, inode: int, index: int) -> bytes:
-        """The key of the record that says which chunk a file has there."""
+        """The key of the record that maps this index of a file to a chunk."""
         return keys.paired(keys.MAP, inode, self._place(inode, index))
 
     def put(self, inode: int, index: int, handle: int) -> None:
@@ -76,7 +76,7 @@ class ChunkMap:
         self._kv.delete(keys.paired(keys.MAP, inode, self._place(inode, index)))
 
     def take_all(self, inode: int) -> list[tuple[int, int]]:
-        """Remove all chunks from a file. The answer has (index, handle) of each."""
+        """Remove all chunks from a file, and return (index, handle) of each."""
         parts = self._places(inode, 0, END)
         return self._take(chain.from_iterable(self._pairs_at(inode, places) for places in parts))
 
@@ -91,7 +91,7 @@ class ChunkMap:
             if self._place(inode, place % END) == place:
                 yield inode, place % END, handle
 
-    # --- what is cut off
+    # --- detached chunks
 
     def detach(self, inode: int, first: int, stop: int = END) -> None:
         """Detach the chunks from index ``first`` to ``stop - 1`` of a file."""
@@ -112,13 +112,13 @@ class ChunkMap:
         return self._kv.get(keys.numbered(keys.SPANS, inode)) is not None
 
     def all_detached(self, inode: int | None = None) -> Iterator[Detached]:
-        """What is still to be deleted, from all files or from one."""
+        """The detached ranges that await deletion, of all files or of one."""
         prefix = keys.DETACHED if inode is None else keys.numbered(keys.DETACHED, inode)
         for key, stop in self._kv.scan(prefix):
             yield Detached(keys.first_number(key), range(keys.last_number(key), unpack(stop)))
 
     def detached_at(self, inode: int, index: int) -> int:
-        """The highest detached handle at an index that is still to be deleted, 0: none."""
+        """The highest detached handle at an index that awaits deletion; 0: none."""
         if not self.has_generations(inode):
             return 0
         places = (part.place_of(index) for part in self.all_detached(inode))
@@ -137,12 +137,12 @@ class ChunkMap:
         return self._found_at(part.inode, part.places)
 
     def take(self, part: Detached, most: int) -> list[tuple[int, int]]:
-        """Delete the first ``most`` of them from the map. The answer has (index, handle) of
+        """Delete the first ``most`` chunks of a detached range, and return (index, handle) of
         each."""
         return self._take(islice(self._pairs_at(part.inode, part.places), most))
 
     def forget_detached(self, part: Detached) -> None:
-        """Delete the note of them, as all are deleted."""
+        """Delete the record of a detached range, after all its chunks are deleted."""
         self._kv.delete(keys.paired(keys.DETACHED, part.inode, part.places.start))
 
     def all_with_generations(self) -> Iterator[int]:
@@ -151,17 +151,17 @@ class ChunkMap:
             yield keys.last_number(key)
 
     def forget(self, inode: int) -> None:
-        """Delete the spans of a file that is gone, unless detached chunks still need them."""
+        """Delete the spans of a deleted file, unless detached chunks still need them."""
         if self.has_generations(inode) and next(self.all_detached(inode), None) is None:
             self._kv.delete(keys.numbered(keys.SPANS, inode))
 
     def all_detached_chunks(self) -> Iterator[tuple[int, int, int]]:
-        """Every (inode, place, handle) of a detached chunk."""
+        """Every (inode, slot, handle) of a detached chunk."""
         for inode, place, handle in self._everything():
             if self._place(inode, place % END) != place:
                 yield inode, place, handle
 
-    # --- places
+    # --- slots
 
     def _spans(self, inode: int) -> Spans:
         packed = self._kv.get(keys.numbered(keys.SPANS, inode))
@@ -171,7 +171,7 @@ class ChunkMap:
         return _place_in(self._kv.get(keys.numbered(keys.SPANS, inode)), index)
 
     def _places(self, inode: int, first: int, stop: int) -> Iterator[range]:
-        """The places of the indexes from ``first`` to ``stop - 1``."""
+        """The slots of the indexes from ``first`` to ``stop - 1``."""
         for (start, generation), (end, _) in pairwise((*self._spans(inode), (END, 0))):
             base = generation * END
             places = range(base + max(start, first), base + min(end, stop))

@@ -1,18 +1,19 @@
-"""The chunks of files, their versions, and the notes that truncations leave.
+"""The chunks of files, their versions, and the records that truncations leave.
 
 The locations of replicas are never stored: chunkservers report them (GFS section 2.6.2).
 
-A truncation into the middle of a chunk notes a *cut* at it. The bytes behind the cut are on the
-chunkservers until the next grant removes them, so a client that wrote at a version up to
-``cut_version`` cannot know whether its bytes survived. A chunk that a truncation removed leaves its
-handle at its index, so that a late Commit cannot bring back a chunk that may be deleted at any
-time. The handles given out for one index only rise, so the highest one is enough. (A chunk that
-came from another file may have a lower handle than one that was there before: then both are noted.)
-The leader checks that a handle was given out for this file and index: only it knows its
-reservations.
+A truncation into the middle of a chunk records a *pending truncation* (``cut``). The bytes past it
+stay on the chunkservers until the next grant removes them, so a client that wrote at a version up
+to ``cut_version`` cannot know whether its bytes survived.
+
+A chunk that a truncation removes leaves a *tombstone*, its handle at its index, so that a late
+Commit cannot bring back a chunk that may be deleted at any time. The handles issued for one index
+only increase, so the highest suffices. (A chunk from another file may have a lower handle than an
+earlier chunk at its index: then the tombstone stays beside it.) The leader checks that a handle was
+issued for this file and index, because only the leader knows its reservations.
 
 Many chunks that are removed together are detached in one step (``chunk_map.py``). They are
-invisible from then on, and ``sweep`` deletes them step by step.
+invisible from then on, and ``sweep`` deletes them incrementally.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -32,11 +33,11 @@ from .inodes import Inodes
 
 NO_CUT = -1
 INDEX_END = END
-"""Chunk indexes are below it."""
+"""The exclusive limit of chunk indexes."""
 
 
 class Chunks:
-    """All chunks, by handle and by place in their file."""
+    """All chunks, by handle and by index in their file."""
 
     def __init__(self, kv: History, inodes: Inodes, totals: Totals) -> None:
         self._kv = kv
@@ -57,11 +58,11 @@ class Chunks:
         return self.handle_at(chunk.inode, chunk.index) == handle
 
     def is_in_snapshot(self, handle: int) -> bool:
-        """Whether a file has the chunk, and a snapshot as well: it must not be written."""
+        """Whether both a file and a snapshot contain the chunk, which must then not be written."""
         chunk = self.record(handle)
         if chunk is None or not self.is_in_file(handle, chunk):
             return False
-        # A chunk that was published from another file may be pinned as a part of that one.
+        # A chunk that was published from another file may be pinned as a part of that file.
         place = self.map.key_of(chunk.inode, chunk.index)
         return self._kv.is_pinned(handle) or self._kv.is_shared(place)
 
@@ -76,8 +77,8 @@ class Chunks:
         return place is not None and self._kv.is_shared(place)
 
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
-        """The file gets a copy, of ``length`` bytes, of a chunk that snapshots have. The answer has
-        the handle of the chunk if none needs it any more."""
+        """Replace a chunk that a file shares with snapshots by a copy of ``length`` bytes. Return
+        the handle of the original if no snapshot needs it any more."""
         chunk = self.record(handle)
         assert chunk is not None, f"chunk {handle} has no record"
         is_cut = chunk.cut != NO_CUT and chunk.cut < length
@@ -94,7 +95,7 @@ class Chunks:
         return self.map.handle_at(inode, index)
 
     def dropped_at(self, inode: int, index: int) -> int:
-        """The highest handle that a truncation removed there, 0: none."""
+        """The highest handle that a truncation has removed at this index; 0: none."""
         return max(self._noted_at(inode, index), self.map.detached_at(inode, index))
 
     def of_file(self, inode: int, first: int = 0) -> Iterator[tuple[int, int]]:
@@ -113,7 +114,7 @@ class Chunks:
         return found
 
     def add(self, inode: Inode, index: int, handle: int, version: int) -> None:
-        """Add a written chunk to a file. The caller puts the inode."""
+        """Add a written chunk to a file. The caller stores the inode."""
         self.put(handle, ChunkRecord(inode.number, index, version, NO_CUT, 0, inode.volume))
         self._enter(inode, index, handle)
 
@@ -122,8 +123,8 @@ class Chunks:
         self._kv.put(keys.numbered(keys.CHUNK, handle), pack(chunk))
 
     def note_cut(self, inode: int, size: int) -> int:
-        """Note a cut: the next grant removes the bytes from ``size`` on from the chunk with that
-        offset. The answer is its handle, 0: there is nothing to cut."""
+        """Record a pending truncation at file offset ``size``, which the next grant of that chunk
+        applies. Return the chunk's handle; 0: there is nothing to truncate."""
         index, cut = divmod(size, CHUNK_BYTES)
         handle = self.handle_at(inode, index)
         chunk = self.record(handle)
@@ -135,8 +136,8 @@ class Chunks:
         return handle
 
     def doubt(self, handle: int) -> int:
-        """Mark a chunk in doubt: it needs a new grant before it is read or written. The answer is
-        its inode, 0: it is gone."""
+        """Mark a chunk as in doubt: it needs a new grant before it is read or written. Return its
+        inode; 0: it is in no file."""
         chunk = self.record(handle)
         if chunk is None:
             return 0
@@ -145,8 +146,8 @@ class Chunks:
         return chunk.inode if self.is_in_file(handle, chunk) else 0
 
     def drop(self, inode: Inode, first: int, stop: int = INDEX_END) -> list[int]:
-        """Remove the chunks from index ``first`` to ``stop - 1`` of a file that remains. The answer
-        has the handles that were deleted, and not left to ``sweep``. The caller puts the inode."""
+        """Remove the chunks from index ``first`` to ``stop - 1`` of a file that remains. Return the
+        handles that were deleted rather than left to ``sweep``. The caller stores the inode."""
         most = self.dropped_at_once
         dropped = list(islice(self.map.of_file(inode.number, first, stop), most + 1))
         if len(dropped) > most:
@@ -158,7 +159,7 @@ class Chunks:
         return self._unused(handle for _, handle in dropped)
 
     def move_all(self, source: Inode, target: Inode) -> None:
-        """Move all chunks of ``source`` to ``target``, which has none. The caller puts both
+        """Move all chunks of ``source`` to ``target``, which has none. The caller stores both
         inodes."""
         for index, handle in list(self.of_file(source.number)):
             chunk = self.record(handle)
@@ -169,17 +170,16 @@ class Chunks:
 
     @property
     def dropped_at_once(self) -> int:
-        """How many chunks, and notes of chunks, one entry may delete. Preserving a chunk for a
-        snapshot takes more time than deleting it."""
+        """How many chunks and tombstones one entry may delete. Preserving a chunk for a snapshot
+        takes more time than deleting it."""
         if self._totals.migrated_index and self._kv.list.living:
             return -(-CHUNKS_DROPPED_MAX // 2)
         in_pieces = self._totals.version >= BOUNDED_DELETION
         return CHUNKS_DROPPED_MAX if in_pieces else INDEX_END
 
     def drop_all(self, inode: Inode, most: int) -> tuple[list[int], int]:
-        """Remove all chunks and notes of a file that is deleted. The answer has the handles that
-        were deleted, and the number of records. If there are more than ``most``, they are left to
-        ``sweep``."""
+        """Remove all chunks and tombstones of a file that is deleted. Return the deleted handles,
+        and the number of records. If there are more than ``most``, they are left to ``sweep``."""
         number = inode.number
         notes = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, number)), most + 1))
         if inode.chunks + len(notes) > most:
@@ -199,7 +199,7 @@ class Chunks:
         return next(self.map.all_detached(), None) is not None
 
     def sweep(self, most: int) -> list[int]:
-        """Delete up to ``most`` records of detached chunks. The answer has their handles."""
+        """Delete up to ``most`` records of detached chunks, and return their handles."""
         swept: list[int] = []
         while most > 0 and (part := next(self.map.all_detached(), None)) is not None:
             is_gone = self._inodes.get(part.inode) is None
@@ -219,14 +219,14 @@ class Chunks:
         return swept
 
     def sweep_snapshots(self, most: int) -> list[int]:
-        """Delete up to ``most`` records that only removed snapshots needed. The answer has the
-        handles of chunks among them."""
+        """Delete up to ``most`` records that only removed snapshots needed, and return the handles
+        of the chunks among them."""
         return self._unused(
             handle for handle in self._kv.sweep(most) if not self._is_mapped(handle)
         )
 
     def _is_mapped(self, handle: int) -> bool:
-        """Whether a file has the chunk, or had it, and ``sweep`` is still to delete it."""
+        """Whether a chunk is in a file, or is detached and not yet deleted by ``sweep``."""
         chunk = self._stored(handle)
         return (
             chunk is None
@@ -235,8 +235,8 @@ class Chunks:
         )
 
     def _unused(self, handles: Iterable[int]) -> list[int]:
-        """Delete the records of chunks that are in no file any more, except for those that a
-        snapshot has. The answer has their handles."""
+        """Delete the records of chunks that have left their files, unless a snapshot contains them.
+        Return the deleted handles."""
         unused = [handle for handle in handles if not self._kv.is_pinned(handle)]
         for handle in unused:
             self._kv.delete(keys.numbered(keys.CHUNK, handle))
@@ -247,14 +247,14 @@ class Chunks:
         self._inodes.set_stored(inode, self.stored_bytes(inode))
 
     def stored_bytes(self, inode: Inode) -> int:
-        """The bytes that its chunks store: whole chunks, except for the one that has the end."""
+        """The bytes that a file's chunks store: all count in full, except the one with the end."""
         return self.stored_bytes_after(inode, inode.size)
 
     def stored_bytes_after(
         self, inode: Inode, size: int, added: Collection[int] = (), dropped: range = range(0)
     ) -> int:
         """The bytes that the chunks of a file will store at another size. ``added`` and
-        ``dropped``: the indexes of chunks that it will have more and less."""
+        ``dropped``: the indexes of the chunks that it gains and loses."""
         end, used = divmod(size, CHUNK_BYTES)
         count = inode.chunks + len(added)
         if dropped:
@@ -263,16 +263,16 @@ class Chunks:
         return count * CHUNK_BYTES - (CHUNK_BYTES - used if has_end else 0)
 
     def all(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
-        """Every (handle, chunk) behind the handle ``after``, by handle."""
+        """Every (handle, chunk) above the handle ``after``, by handle."""
         for key, packed in self._kv.scan(keys.CHUNK, keys.numbered(keys.CHUNK, after)):
             handle, chunk = keys.last_number(key), ChunkRecord(*unpack(packed))
             if not self._is_detached(handle, chunk):
                 yield handle, chunk
 
     def some(self, after: int, most: int) -> tuple[list[tuple[int, ChunkRecord]], int]:
-        """Each (handle, chunk) among the next ``most`` records behind the handle ``after``, and the
-        handle to go on behind, 0 at the end. Records of detached chunks count, so this never takes
-        long."""
+        """Return each (handle, chunk) among the next ``most`` records above the handle ``after``,
+        and the cursor for the next call, 0 at the end. Detached chunks count towards ``most``,
+        which bounds the time."""
         prefix = keys.numbered(keys.CHUNK, after)
         records = list(islice(self._kv.scan(keys.CHUNK, prefix), most))
         found = [(keys.last_number(key), ChunkRecord(*unpack(packed))) for key, packed in records]
@@ -280,7 +280,7 @@ class Chunks:
         return there, found[-1][0] if len(found) == most else 0
 
     def all_dropped(self) -> Iterator[tuple[int, int, int]]:
-        """Every (inode, index, handle) that a truncation noted."""
+        """The (inode, index, handle) of every tombstone."""
         for key, packed in self._kv.scan(keys.DROPPED):
             yield keys.first_number(key), keys.last_number(key), unpack(packed)
 
@@ -302,8 +302,7 @@ class Chunks:
         self._totals.chunks -= count
 
     def _count(self, inode: Inode, indexes: range) -> int:
-        """The number of chunks of a file there. The inode has the total, so only a part is
-        counted."""
+        """The number of a file's chunks in a range. For the full range, the inode has the count."""
         if indexes == range(INDEX_END):
             return inode.chunks
         return sum(1 for _ in self.map.of_file(inode.number, indexes.start, indexes.stop))
@@ -333,7 +332,7 @@ class Chunks:
         self._totals.chunks += 1
 
     def _remove(self, inode: Inode, index: int, handle: int) -> None:
-        """The caller deletes the record, or gives the chunk to another file."""
+        """Unmap a chunk. The caller deletes its record, or moves the chunk to another file."""
         self.map.delete(inode.number, index)
         inode.chunks -= 1
         self._totals.chunks -= 1

@@ -18,7 +18,7 @@ class Counters:
         self._changed: dict[bytes, list[int]] = {}
 
     def get(self, key: bytes) -> Sequence[int]:
-        """A row, with the changes of the present entry."""
+        """A row, including the changes of the current entry."""
         row = self._changed.get(key)
         if row is not None:
             return row
@@ -46,5 +46,5 @@ class Counters:
 
 
 def _stored(amount: int) -> int | str:
-    """msgpack ends at 64 bits, and the sizes of 1,024 sparse files can exceed that."""
+    """Encode an amount. msgpack is limited to 64 bits, which 1,024 sparse files can exceed."""
     return amount if -(1 << 63) <= amount < 1 << 63 else str(amount)

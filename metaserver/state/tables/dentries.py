@@ -1,11 +1,11 @@
 """Directory entries: the names in each directory, their inodes, and their order in a listing.
 
-Every entry is stored twice, by name and by cookie. Cookies rise within a directory in the order of
-creation and are never used twice, so a listing continues correctly while the directory changes.
-Cookies 1 and 2 are never given out: a client may use them for ``.`` and ``..``.
+Every entry is stored twice, by name and by cookie. Cookies increase within a directory in the order
+of creation and are never reused, so a listing continues correctly while the directory changes.
+Cookies 1 and 2 are never issued: a client may use them for ``.`` and ``..``.
 
 Adding and removing a name also updates the directory's size, its link count (2, and one for each
-subdirectory), its times, and the parent of a subdirectory. The caller puts both inodes.
+subdirectory), its times, and the parent of a subdirectory. The caller stores both inodes.
 """
 
 from collections.abc import Container, Iterator
@@ -25,7 +25,7 @@ FIRST_COOKIE = 3
 
 
 class Dentry(NamedTuple):
-    """The entry of a name."""
+    """A directory entry, without its name."""
 
     inode: int
     kind: int
@@ -41,7 +41,7 @@ class Listed(NamedTuple):
 
 
 class Names:
-    """All names of all directories."""
+    """The entries of all directories."""
 
     def __init__(self, kv: KeyValue, usage: UsageCounting) -> None:
         self._kv = kv
@@ -91,7 +91,7 @@ class Names:
         directory.data_changed(time_ns)
 
     def listing(self, directory: int, cookie: int) -> Iterator[Listed]:
-        """The names behind ``cookie``, by cookie."""
+        """The entries after ``cookie``, by cookie."""
         prefix = keys.numbered(keys.LISTING, directory)
         after = keys.paired(keys.LISTING, directory, cookie)
         for key, packed in self._kv.scan(prefix, after):
@@ -99,14 +99,14 @@ class Names:
             yield Listed(keys.last_number(key), name, inode)
 
     def all(self, directory: int = 0, name: bytes = b"") -> Iterator[tuple[int, bytes, Dentry]]:
-        """Every (directory, name, entry) behind the given name, in order."""
+        """Every (directory, name, entry) after the given name, in order."""
         after = keys.named(keys.DENTRY, directory, name)
         for key, packed in self._kv.scan(keys.DENTRY, after):
             yield int.from_bytes(key[1:9], "big"), keys.name_in(key), Dentry(*unpack(packed))
 
     def search(self, inodes: Container[int], directory: int, name: bytes, count: int) -> FoundNames:
-        """The names of these inodes among the ``count`` names behind the given one. Most are not
-        wanted, so as little as possible is done for each."""
+        """Find the names of these inodes among the ``count`` entries after the given name. Most
+        entries do not match, so the work for each is minimal."""
         found: list[FoundName] = []
         key = keys.named(keys.DENTRY, directory, name)
         rows = self._kv.scan(keys.DENTRY, key)
@@ -141,5 +141,5 @@ class Names:
 
 
 def printable(name: bytes) -> str:
-    """A name, quoted for messages to people."""
+    """Quote a name for a message."""
     return repr(name.decode(errors="backslashreplace"))

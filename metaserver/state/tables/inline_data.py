@@ -1,4 +1,4 @@
-"""Inline data: the bytes of small files, and the targets of symbolic links.
+"""Inline data: the contents of small files, and the targets of symbolic links.
 
 The stored bytes of an inline file are the beginning of its content; zeros follow up to its size. So
 a truncation can extend a file to any size without storing anything.
@@ -13,7 +13,7 @@ from .inodes import Inodes
 
 
 class InlineBytes:
-    """The inline bytes of all inodes."""
+    """The inline data of all inodes."""
 
     def __init__(self, kv: KeyValue, inodes: Inodes) -> None:
         self._kv = kv
@@ -24,7 +24,7 @@ class InlineBytes:
         return self._kv.get(keys.numbered(keys.INLINE, inode)) or b""
 
     def set(self, inode: Inode, content: bytes) -> None:
-        """Replace the stored bytes. The caller puts the inode."""
+        """Replace the stored bytes. The caller stores the inode."""
         self._inodes.set_stored(inode, len(content))
         key = keys.numbered(keys.INLINE, inode.number)
         if content:

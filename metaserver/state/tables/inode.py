@@ -9,7 +9,7 @@ from ....fs.ids import ROOT
 _KINDS = {int(kind): kind for kind in Kind}
 
 UNCOUNTED = -1
-"""For an inode of a release that did not count extended attributes."""
+"""The value of ``xattrs`` in an inode from a release that did not count extended attributes."""
 
 
 class Inode(msgspec.Struct):
@@ -30,14 +30,14 @@ class Inode(msgspec.Struct):
     change: int = 1
     data_version: int = 1  # never 0: that means "none known" in requests
     parent: int = 0  # of a directory, for ``..``
-    next_cookie: int = 0  # of a directory: its next entry's, never used twice
+    next_cookie: int = 0  # of a directory: the cookie of its next entry, never reused
     chunks: int = 0  # of a file; it is inline while there is none
     xattrs: int = UNCOUNTED
-    volume: int = ROOT  # the number of its root
-    caching: str = ""  # of a directory: the caching mode that was set for it
+    volume: int = ROOT  # the inode number of the volume's root
+    caching: str = ""  # of a directory: the consistency mode that was set for it
 
     def attributes(self) -> Attributes:
-        """The present attributes, for clients."""
+        """The attributes that clients see."""
         return Attributes(
             self.number,
             self.kind,
@@ -68,19 +68,19 @@ class Inode(msgspec.Struct):
         return 0 if self.parent == self.number else self.parent
 
     def changed(self, time_ns: int) -> None:
-        """Note a change of the inode: ctime."""
+        """Record a change of the inode: update ctime."""
         self.ctime_ns = time_ns
         self.change += 1
 
     def data_changed(self, time_ns: int) -> None:
-        """Note a change of its content or its entries: mtime and ctime."""
+        """Record a change of the content or the entries: update mtime and ctime."""
         self.mtime_ns = time_ns
         self.data_version += 1
         self.changed(time_ns)
 
 
 def decoded(packed: bytes) -> Inode:
-    """A record of the table."""
+    """Decode a record of the inode table."""
     fields = unpack(packed)
     fields[1] = _KINDS[fields[1]]
     return Inode(*fields)

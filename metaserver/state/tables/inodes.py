@@ -1,6 +1,6 @@
 """The inode table, and the list of orphans.
 
-An orphan is an inode without a name. It is kept, with ``links`` 0, until it is reaped.
+An orphan is an inode without a name. It is retained, with ``links`` 0, until it is reaped.
 """
 
 from collections.abc import Iterator
@@ -41,7 +41,7 @@ class Inodes:
         return None if packed is None else decoded(packed)
 
     def require(self, number: int) -> Inode:
-        """The inode; STALE_HANDLE when it is gone, READ_ONLY for one in a snapshot."""
+        """The inode; STALE_HANDLE if it was deleted, READ_ONLY if it is in a snapshot."""
         # Earlier versions do not know the extended range of views, and members must agree.
         if is_in_snapshot(number) and (number >= FIRST or self._totals.version >= BACK_REFERENCES):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
@@ -83,8 +83,8 @@ class Inodes:
         number: int = 0,
         volume: int = ROOT,
     ) -> Inode:
-        """Create an inode without a name. The caller sets its link count, and puts it. ``number``:
-        the one reserved for it, or 0."""
+        """Create an inode without a name. The caller sets its link count, and stores it.
+        ``number``: the number reserved for it, or 0."""
         if not number:
             number = self._totals.next_inode
             self._totals.next_inode += 1
@@ -99,7 +99,7 @@ class Inodes:
         self._kv.put(keys.numbered(keys.INODE, inode.number), pack(inode))
 
     def set_stored(self, inode: Inode, stored_bytes: int) -> None:
-        """Set the number of its stored bytes, here, in its volume and in the totals."""
+        """Set the stored bytes of an inode, and update the usage of its volume and the totals."""
         self._totals.stored_bytes += stored_bytes - inode.stored_bytes
         self._volumes.count(inode.volume, stored_bytes=stored_bytes - inode.stored_bytes)
         inode.stored_bytes = stored_bytes
@@ -114,8 +114,8 @@ class Inodes:
             context.effects.append(Orphaned(inode.number))
 
     def begin_unnamed(self, inode: Inode, *, linkable: bool) -> None:
-        """Make a new inode an orphan, which may get a name later if it is ``linkable``. There is no
-        effect, because its creator has it open."""
+        """Make a new inode an orphan, which may get a name later if it is ``linkable``. No
+        ``Orphaned`` effect is emitted, because its creator has it open."""
         self._kv.put(keys.numbered(keys.ORPHAN, inode.number), _LINKABLE if linkable else b"")
 
     def is_linkable(self, inode: Inode) -> bool:
@@ -148,13 +148,14 @@ class Inodes:
         return self._kv.get(keys.numbered(keys.TRASHED, number)) is not None
 
     def enter_trash(self, inode: Inode) -> None:
-        """An orphan stays."""
+        """Move an orphan to the trash, so that it is not reaped."""
         self._kv.delete(keys.numbered(keys.ORPHAN, inode.number))
         self._usage.trash_changes(inode.number, is_trashed=True)
         self._kv.put(keys.numbered(keys.TRASHED, inode.number), b"")
 
     def leave_trash(self, inode: Inode) -> bool:
-        """An inode is about to be deleted or restored; whether it was in the trash."""
+        """Unmark an inode that is about to be deleted or restored; return whether it was
+        trashed."""
         self._usage.trash_changes(inode.number, is_trashed=False)
         return self._kv.delete(keys.numbered(keys.TRASHED, inode.number))
 

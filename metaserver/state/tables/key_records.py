@@ -15,9 +15,9 @@ ROLES = (METASERVER, CHUNKSERVER, OWNER_ROLE, CLIENT)
 class Rotation(Message):
     """The state of the authority's replacement.
 
-    ``next_key``: from TRUSTING on, that of the new authority, which is the last of
+    ``next_key``: from TRUSTING on, the key of the new authority, which is the last of
     ``successions``. ``pins``: see ``Trust``. ``exposed_to``: removed machines that know the key of
-    the present authority.
+    the current authority.
     """
 
     phase: Phase = Phase.STEADY
@@ -30,7 +30,7 @@ class Rotation(Message):
 
 
 class KeyRecords:
-    """All of them, by role and number."""
+    """All key records, by role and number."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
@@ -50,7 +50,7 @@ class KeyRecords:
         self._kv.put(_key(record.role, record.number), pack(record))
 
     def remove(self, role: str, number: int) -> None:
-        """Nothing happens if there is no such record."""
+        """Delete a record, if it exists."""
         if 0 <= number <= keys.NUMBER_MAX and self.get(role, number) is not None:
             self._kv.delete(_key(role, number))
 

@@ -1,8 +1,8 @@
-"""The modification logs of clients: their inode numbers, and the last batch of each.
+"""The write-back logs of clients: their inode numbers, and the last batch of each. Pure.
 
 A log outlives an expired session, so that a batch whose reply was lost with the session is not
-carried out again in the next one. A session that ends in order takes its logs with it. The logs of
-clients that never came back are deleted a day after the end of their session. Pure.
+applied again in the next session. The logs of a session that is closed cleanly are deleted with it.
+The logs of clients that never return are deleted a day after the end of their session.
 """
 
 from bisect import bisect_left, bisect_right
@@ -37,7 +37,7 @@ class ModificationLog(msgspec.Struct):
     overwritten: list[int] = msgspec.field(default_factory=list)
     """Files whose content the client may have changed without a report."""
     machine: int = 0
-    """That of its session, if its access is limited: its changes are checked (`rights.py`)."""
+    """The session's machine, if its access is limited: its changes are checked (`rights.py`)."""
     count: int = LOG_INODES
     """The size of its range of inode numbers."""
 
@@ -47,7 +47,7 @@ class ModificationLog(msgspec.Struct):
         return self.end_inode - self.count
 
     def take(self, inode: int) -> None:
-        """Use one of its inode numbers. They only rise, so none is used twice."""
+        """Consume one of the log's inode numbers. They only increase, so none is used twice."""
         if not self.next_inode <= inode < self.end_inode:
             raise TideError(
                 Code.INVALID,
@@ -101,10 +101,10 @@ class ModificationLogs:
         return found
 
     def count_after(self, ended: int) -> int:
-        """How many inode numbers the log gets that replaces ``ended`` (0: none).
+        """The number of inode numbers for the log that replaces ``ended`` (0: none).
 
-        The client of a forgotten log moves its unsent inodes to the same offsets in the new range.
-        The size of the old range is not known, so the new one has the largest size.
+        The client of a deleted log moves its unsent inodes to the same offsets in the new range.
+        The size of the old range is unknown, so the new range has the maximum size.
         """
         found = self.get(ended)
         if self._totals.version < BACK_REFERENCES or (ended and found is None):
@@ -151,7 +151,7 @@ class ModificationLogs:
         return [inode for log in logs if log is not None for inode in log.overwritten]
 
     def drop(self, number: int) -> None:
-        """Delete a log. Nothing happens when it has ended already."""
+        """Delete a log, if it exists."""
         if not 0 < number <= keys.NUMBER_MAX:
             return
         summaries = self._summaries
@@ -163,8 +163,8 @@ class ModificationLogs:
         return at < len(self._summaries) and self._summaries[at].number == number
 
     def end(self, session: int, time_ns: int, *, expired: bool) -> None:
-        """Delete the logs of a session that ended in order. Those of an expired one can be
-        continued in another session for a day."""
+        """Delete the logs of a session that was closed cleanly. The logs of an expired session can
+        be continued in another session for a day."""
         kept_ns = MODLOG_KEPT_MS * _NS_PER_MS
         keeps_all = self._totals.version >= LOGS_KEPT_WITH_SESSION
         for summary in list(self._summaries):
@@ -198,5 +198,5 @@ def _end_of(summary: _Summary) -> int:
 
 
 def last_reply(log: ModificationLog) -> Reintegrated:
-    """The reply to its last batch."""
+    """The reply to the last batch of a log."""
     return msgspec.convert(log.reply, Reintegrated)

@@ -12,7 +12,7 @@ __all__ = ["Owner", "OwnerKind", "OwnerUsage", "Used", "key_of", "owner_in", "ow
 
 
 def owners_of(inode: Inode) -> tuple[Owner, Owner]:
-    """The user and the group that an inode counts for."""
+    """The user and the group to which an inode is charged."""
     volume = inode.volume
     return Owner(volume, OwnerKind.USER, inode.uid), Owner(volume, OwnerKind.GROUP, inode.gid)
 

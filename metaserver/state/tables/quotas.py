@@ -24,8 +24,8 @@ NOTHING = Used()
 
 
 class ReservedError(TideError):
-    """The outcome of a change depends on the budgets for some owners. The reply cache does not keep
-    this error: the leader takes the budgets back, and the client repeats the request."""
+    """The outcome of a change depends on the budgets for some owners. This error is not stored in
+    the reply cache: the leader recalls the budgets, and the client repeats the request."""
 
     def __init__(self, owners: Selection, detail: str) -> None:
         super().__init__(Code.OVER_QUOTA, detail)
@@ -33,7 +33,7 @@ class ReservedError(TideError):
 
 
 class Credit(NamedTuple):
-    """Usage that a change takes from a user and a group."""
+    """Usage that a change releases from a user and a group."""
 
     uid: int
     gid: int
@@ -51,7 +51,7 @@ class Quotas:
         self._drawing = 0
         """The session whose batch is being applied."""
         self._ceilings: Mapping[Owner, Used] = {}
-        """The usage up to which its budgets cover that batch."""
+        """The usage up to which that session's budgets cover the batch."""
 
     # --- limits
 
@@ -115,7 +115,7 @@ class Quotas:
         self.budgets.remove_volume(volume)
 
     def name_of(self, owner: Owner) -> str:
-        """An owner in a message."""
+        """Describe an owner for a message."""
         volume = f"volume {self._volumes.get(owner.volume).name}"
         if owner.kind == OwnerKind.VOLUME:
             return volume
@@ -133,9 +133,12 @@ class Quotas:
         stored_bytes: int = 0,
         credit: Credit | None = None,
     ) -> None:
-        """OVER_QUOTA when the volume, the user or the group may not use so much more: a
-        ReservedError if sessions have budgets for that owner. NO_ENTRY for new inodes in a removed
-        volume. A change that needs no more is never refused, even if the usage exceeds a quota."""
+        """Check that the volume, the user and the group may use these additional amounts.
+
+        OVER_QUOTA, as a ReservedError if sessions have budgets for that owner. NO_ENTRY for new
+        inodes in a removed volume. A change that adds nothing is never refused, even if the usage
+        exceeds a quota.
+        """
         credited = () if credit is None else charged_owners(volume, credit.uid, credit.gid)
         for owner in charged_owners(volume, uid, gid):
             needed = Used(stored_bytes, inodes)
@@ -145,7 +148,8 @@ class Quotas:
                 self._check(owner, needed)
 
     def check_unreserved(self, volume: int) -> None:
-        """ReservedError while a session has a budget in the volume: no limit may change then."""
+        """Raise ReservedError while a session has a budget in the volume: no limit may change
+        then."""
         if self.budgets.sessions((volume,)):
             name = self._volumes.get(volume).name
             raise ReservedError((volume,), f"mounts hold budgets in volume {name}")
@@ -162,7 +166,7 @@ class Quotas:
         ):
             return
         others = reserved.minus(self.budgets.of(self._drawing).get(owner, NOTHING))
-        # Also when the usage alone is too high: a holder may have deleted files and not said so.
+        # Even if the usage alone is too high: a holder may have deletions that it has not sent.
         if any(_exceeded(used.plus(others), needed, self.limit(owner))):
             detail = f"mounts hold budgets for the rest of the quota of {self.name_of(owner)}"
             raise ReservedError(owner, detail)

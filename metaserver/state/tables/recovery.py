@@ -10,11 +10,11 @@ from ..kv import KeyValue
 
 
 class RecoveryRecord(Message):
-    """A recovery has founded the group in ``term``, at the time of day ``wall_ns``.
+    """A recovery has founded the group in ``term``, at the wall-clock time ``wall_ns``.
 
-    Chunks with handles below ``first_handle`` are older. While ``is_held``, their replicas are kept
-    even if no file has them. ``fenced``: the members of earlier groups. ``last_version``: the
-    highest version of a chunk in the state from which the group was founded.
+    Chunks with handles below ``first_handle`` predate it. While ``is_held``, their replicas are
+    retained even if no file references them. ``fenced``: the members of earlier groups.
+    ``last_version``: the highest chunk version in the state from which the group was founded.
     """
 
     term: int
@@ -26,14 +26,14 @@ class RecoveryRecord(Message):
 
 
 class Recoveries:
-    """Both records."""
+    """The records of the last recovery and the last backup."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
 
     @cached_property
     def last(self) -> RecoveryRecord | None:
-        """None: the cluster was never recovered."""
+        """The last recovery; None: the cluster was never recovered."""
         packed = self._kv.get(keys.RECOVERY)
         return None if packed is None else decode(RecoveryRecord, packed)
 
@@ -42,12 +42,12 @@ class Recoveries:
         self.last = record
 
     def holds(self, handle: int) -> bool:
-        """Whether the replicas of this chunk are kept even if no file has it."""
+        """Whether the replicas of this chunk are retained even if no file references it."""
         last = self.last
         return last is not None and last.is_held and handle < last.first_handle
 
     def last_backup_ns(self) -> int:
-        """The time of day of the last backup; 0: there was none."""
+        """The wall-clock time of the last backup; 0: there was none."""
         packed = self._kv.get(keys.LAST_BACKUP)
         return 0 if packed is None else int(unpack(packed))
 

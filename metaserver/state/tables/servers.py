@@ -1,5 +1,4 @@
-"""The servers that were admitted to the cluster, chunkservers that are to be emptied, and the group
-of metaservers."""
+"""The admitted servers, the chunkservers being drained, and the group of metaservers."""
 
 from collections.abc import Iterator
 
@@ -21,12 +20,12 @@ class Servers:
         self._kv.put(keys.numbered(keys.SERVER, record.server), packed)
 
     def forget(self, server: int) -> None:
-        """The server is gone for good."""
+        """Remove a server permanently."""
         self._kv.delete(keys.numbered(keys.SERVER, server))
         self.drain(server, draining=False)
 
     def drain(self, server: int, *, draining: bool) -> None:
-        """Whether all replicas of a chunkserver are to be moved to others."""
+        """Set whether a chunkserver is being drained: all its replicas move to other servers."""
         key = keys.numbered(keys.DRAINING, server)
         if draining:
             self._kv.put(key, b"")
@@ -34,7 +33,7 @@ class Servers:
             self._kv.delete(key)
 
     def draining(self) -> list[int]:
-        """The chunkservers that are to be emptied."""
+        """The chunkservers that are being drained."""
         return [keys.last_number(key) for key, _ in self._kv.scan(keys.DRAINING)]
 
     def put_group(self, configuration: Configuration) -> None:

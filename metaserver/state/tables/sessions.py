@@ -1,7 +1,7 @@
-"""Sessions, and their reply caches, by which each change is carried out exactly once.
+"""Sessions, and their reply caches, which ensure that each change is applied exactly once.
 
 Slots are those of NFSv4.1 (RFC 8881 section 2.10.6): one request at a time, whose reply is cached.
-A repetition is recognised in ``service/mutations.py``, and once more in ``state/machine.py``.
+A retransmission is detected in ``service/mutations.py``, and again in ``state/machine.py``.
 """
 
 from collections.abc import Iterator
@@ -24,8 +24,8 @@ CachedReply = tuple[object, ...] | TideError
 
 
 def cacheable(reply: Message | TideError, version: int) -> CachedReply:
-    """The reply without error texts, and without last fields that have their defaults. They may
-    differ between releases, and all members must keep the same bytes."""
+    """Return the reply without error texts and trailing default fields. These may differ between
+    releases, and all members must store the same bytes. Cluster version 0 stores both."""
     if version < ERROR_CODES_ONLY:
         return reply if isinstance(reply, TideError) else msgspec.structs.astuple(reply)
     if isinstance(reply, TideError):
@@ -40,14 +40,15 @@ MACHINE_BYTES = 8
 
 
 def nonce_of(chosen: bytes, machine: int) -> bytes:
-    """The nonce of a session: what its client has chosen, and behind it the number of its machine
-    if that has limited access (else 0). So other machines cannot use the session, nor its logs."""
+    """Return the nonce of a session: the client's nonce, followed by the number of its machine if
+    that has limited access (else ``machine`` is 0). So other machines cannot use the session or its
+    logs."""
     check_nonce(chosen)
     return chosen + machine.to_bytes(MACHINE_BYTES) if machine else chosen
 
 
 def check_nonce(chosen: bytes) -> None:
-    """INVALID: a client cannot choose this one."""
+    """Raise INVALID for a nonce that a client may not choose."""
     if len(chosen) != NONCE_BYTES:
         raise TideError(
             Code.INVALID, f"a session's nonce has {NONCE_BYTES} bytes, not {len(chosen)}"
@@ -55,7 +56,7 @@ def check_nonce(chosen: bytes) -> None:
 
 
 class Sessions:
-    """All living sessions, with their slots."""
+    """All live sessions, with their slots."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
@@ -73,7 +74,7 @@ class Sessions:
         return 0 if found is None else int.from_bytes(found.nonce[NONCE_BYTES:])
 
     def find(self, nonce: bytes) -> int:
-        """The living session that was opened with ``nonce``, 0: none."""
+        """The live session that was opened with ``nonce``; 0: none."""
         packed = self._kv.get(keys.NONCE + nonce)
         return 0 if packed is None else int(unpack(packed))
 
@@ -90,7 +91,7 @@ class Sessions:
             self._kv.delete(key)
 
     def all(self, after: int = 0) -> Iterator[SessionRecord]:
-        """Every living session with an id above ``after``, the oldest first."""
+        """Every live session with an id above ``after``, the oldest first."""
         start = keys.numbered(keys.SESSION, after) if after else b""
         for key, packed in self._kv.scan(keys.SESSION, start):
             yield SessionRecord(keys.last_number(key), *unpack(packed))

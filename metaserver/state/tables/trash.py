@@ -1,10 +1,10 @@
 """The trash: deleted and replaced files, retained for a period that each volume sets.
 
 A file whose last name is removed, and that no session has open, keeps its records if the trash has
-a name for it. So a deletion copies no data. Such a file counts for the trash, and for no quota.
+a name for it. So a deletion copies no data. Such a file is charged to the trash, and to no quota.
 
-The names are in ``trash_tree.py``. Those that were deleted before the migration to cluster version
-3 are in ``trash_bins.py``, and stay there until they expire.
+The names are in ``trash_tree.py``. Names that were deleted before the migration to cluster version
+3 stay in ``trash_bins.py`` until they expire.
 """
 
 from collections.abc import Iterable
@@ -23,7 +23,7 @@ from .trash_tree import TrashTree
 from .volumes import Volumes
 
 DEFAULT = 0
-"""In place of a volume: the setting of those that have none."""
+"""In place of a volume: the default for volumes without a setting of their own."""
 
 
 class InTrash(NamedTuple):
@@ -34,7 +34,7 @@ class InTrash(NamedTuple):
     stored_bytes: int = 0
 
     def with_one(self, inode: Inode, more: int) -> "InTrash":
-        """With an inode, or without it (-1)."""
+        """Return the record with an inode added (1) or subtracted (-1)."""
         stored_bytes = self.stored_bytes + more * inode.stored_bytes
         return self._replace(inodes=self.inodes + more, stored_bytes=stored_bytes)
 
@@ -98,7 +98,7 @@ class Trash:
         return sum(record.inodes for record in self._of_volumes.values())
 
     def stored_bytes(self) -> int:
-        """The space that they use."""
+        """The stored bytes in the trash of all volumes."""
         return sum(record.stored_bytes for record in self._of_volumes.values())
 
     # --- deletions
@@ -113,7 +113,7 @@ class Trash:
         is_replaced: bool = False,
         process: int = 0,
     ) -> None:
-        """A name is about to be removed from a directory, or to be given to another inode."""
+        """Record a name that is about to be removed from a directory, or given to another inode."""
         volume = directory.volume
         is_kept = bool(self.kept_s(volume)) and not self._volumes.get(volume).removed
         has_tree = self._totals.migrated_index > 0
@@ -123,19 +123,20 @@ class Trash:
             self.tree.add(directory, name, inode, context, is_replaced=is_replaced, process=process)
 
     def take(self, inode: Inode) -> bool:
-        """Whether the trash has a name for an orphan that no session has open. Then it stays."""
+        """Move an orphan that no session has open to the trash, if the trash has a name for it.
+        Return whether it was moved."""
         stays = self.bins.names_of(inode.number) > 0 or self.tree.has_name(inode.number)
         if not stays:
             self.release(inode)
         elif self._totals.migrated_index and self._inodes.is_trashed(inode.number):
-            self._inodes.enter_trash(inode)  # it has lost its names in only one of the two parts
+            self._inodes.enter_trash(inode)  # it still has a name in the bins or the tree
         else:
             self._inodes.enter_trash(inode)
             self.put(inode.volume, self.of(inode.volume).with_one(inode, 1))
         return stays
 
     def release(self, inode: Inode) -> None:
-        """An inode is about to be restored or deleted, and stops counting for the trash."""
+        """Stop charging the trash for an inode that is about to be restored or deleted."""
         if self._inodes.leave_trash(inode):
             self.put(inode.volume, self.of(inode.volume).with_one(inode, -1))
 
@@ -154,5 +155,5 @@ class Trash:
         return self.bins.has_removed or self.tree.has_purged
 
     def sweep(self, most: int, context: Context) -> None:
-        """Delete up to ``most`` records of purged hours."""
+        """Delete up to ``most`` records of purged hourly directories."""
         self.tree.sweep(most - self.bins.sweep(most, context), context)

@@ -1,11 +1,11 @@
-"""The names in the trash at cluster version 2. They are read until they expire.
+"""The names in the trash at cluster version 2. They remain readable until they expire.
 
-They are kept in *bins*, one for each hour and volume. Of a directory its record is kept, with the
-times that it had before something was removed from it.
+A *bin* is an hourly directory in this older format; there is one for each hour and volume. It
+preserves the record of a directory with the times from before the removal of its entries.
 
-A bin shows a tree: the names that were removed, and the directories that lead to them. A name
-whose file has another one stays hidden, and appears with the last one. If a name is removed several
-times, the earlier ones are numbered like the backups of cp(1): ``NAME.~1~`` is the first.
+A bin shows a tree: the removed names, and their ancestor directories. A name whose file has another
+link stays hidden until the last link is removed. If a name is removed several times, its earlier
+versions are numbered like the backups of cp(1): ``NAME.~1~`` is the first.
 """
 
 import heapq
@@ -32,24 +32,25 @@ from .xattrs import Xattrs
 
 BINS_MAX = NUMBER_END - TRASH - 1
 EARLIER_MAX = 9
-"""So many earlier ones of a name are in a bin: a database removes its journal at each commit."""
+"""The limit of earlier versions of a name in a bin: a database removes its journal at each
+commit."""
 _LIVING = 0
-"""The number of a directory that is still there, if a removed one has its name."""
+"""The version number of a live directory whose name a removed entry also has."""
 _COOKIES = 16
-"""For each cookie of a directory a bin has so many: the name, the earlier ones, a living one."""
+"""The bin's cookies for each directory cookie: the name, its earlier versions, a live directory."""
 
 _LEADS = b"z"
-"""In a bin: (directory, subdirectory) where something below was removed."""
+"""Prefix of (directory, subdirectory) in a bin: a name below the subdirectory was removed."""
 _ALL_BINS = 0
-"""In place of an epoch, for the following two."""
+"""In place of an epoch, for keys with the two prefixes below."""
 _LEADS_INTO = b"w"
-"""(directory, epoch): something below it is in that bin."""
+"""Prefix of (directory, epoch): that bin has a name from below the directory."""
 _NAMES = b"y"
-"""The number of names of an inode."""
+"""Prefix of the number of names that an inode has in all bins."""
 
 
 class Bin(Message):
-    """What was deleted in a volume within an hour. ``removed``: it is still to be emptied."""
+    """The deletions of one hour in one volume. ``removed``: purged, but not swept yet."""
 
     epoch: int
     number: int
@@ -77,11 +78,11 @@ class Bins:
 
     @property
     def living(self) -> Sequence[Bin]:
-        """Those that can be looked at, the oldest first."""
+        """The bins that are not purged, the oldest first."""
         return [one for one in self._bins if not one.removed]
 
     def numbered(self, number: int) -> Bin | None:
-        """The one of them with this number."""
+        """The unpurged bin with this number."""
         return next((one for one in self.living if one.number == number), None)
 
     def _put(self, record: Bin) -> None:
@@ -90,8 +91,8 @@ class Bins:
         self._bins = sorted([*others, record], key=lambda one: one.epoch)
 
     def _bin(self, volume: int, context: Context) -> Bin | None:
-        """That of this hour. None: no number is free, which the leader prevents, or a client has
-        sent a time whose hour cannot be stored."""
+        """Return the bin of the current hour, creating it if necessary. None: no number is free,
+        which the leader prevents, or a client has sent a time whose hour cannot be stored."""
         hour_ns = context.time_ns - context.time_ns % HOUR_NS
         if hour_ns < -(1 << 63):
             return None
@@ -107,7 +108,7 @@ class Bins:
         return made
 
     def remove(self, record: Bin) -> None:
-        """Nobody sees it any more; ``sweep`` does the rest."""
+        """Hide a bin; ``sweep`` deletes its records."""
         self._put(replace(record, removed=True))
 
     @property
@@ -120,7 +121,7 @@ class Bins:
     def lost_name(
         self, directory: Inode, name: bytes, dentry: Dentry, context: Context, *, is_kept: bool
     ) -> None:
-        """A name is about to be removed from a directory, or to lead to something else."""
+        """Record a name that is about to be removed from a directory, or given to another inode."""
         if not (is_kept or self._bins):
             return
         now = self._bin(directory.volume, context) if is_kept else None
@@ -139,12 +140,13 @@ class Bins:
             self._add_name(now.epoch, directory.number, name, dentry, context)
 
     def moved(self, directory: Inode) -> None:
-        """A directory has another parent. What was removed below it is found there."""
+        """Record the new path of a moved directory, so that names removed below it are found
+        there."""
         for epoch in self._leads_into(directory):
             self._keep_way(epoch, directory)
 
     def _leads_into(self, directory: Inode) -> list[int]:
-        """The epochs of the bins that have something below a directory."""
+        """The epochs of the bins that have a name from below a directory."""
         if not self._bins:
             return []
         prefix = keys.binned(_ALL_BINS, keys.numbered(_LEADS_INTO, directory.number))
@@ -161,7 +163,7 @@ class Bins:
         self._put_name(epoch, directory, name, dentry)
 
     def _keep_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
-        """Under the next number, if there is one."""
+        """Preserve an earlier version of a name under the next free number, if there is one."""
         for number in range(1, EARLIER_MAX + 1):
             other, cookie = _numbered(name, number), dentry.cookie // _COOKIES * _COOKIES + number
             line = keys.binned(epoch, keys.paired(keys.LISTING, directory, cookie))
@@ -177,7 +179,7 @@ class Bins:
             self._count(dentry.inode, 1)
 
     def _keep_directory(self, epoch: int, directory: Inode) -> None:
-        """Keep its times from before something was removed, and the way that leads to it."""
+        """Preserve a directory's times from before the removal, and the path to it."""
         key = _inode_key(epoch, directory.number)
         kept = self._kept(key)
         is_new = kept is None or kept.change != directory.change
@@ -218,10 +220,10 @@ class Bins:
         packed = self._kv.get(_names_key(inode))
         return 0 if packed is None else int(unpack(packed))
 
-    # --- what can be seen
+    # --- reading
 
     def inode(self, record: Bin, number: int) -> Inode | None:
-        """An inode in a bin; None: it is not there, or still alive."""
+        """An inode in a bin; None: it is not in the bin, or still has a live name."""
         if self._inodes.is_trashed(number):
             inode = self._inodes.require(number)
             inode.links = self.names_of(number)
@@ -238,7 +240,7 @@ class Bins:
         return self._kv.get(keys.binned(record.epoch, way)) is not None
 
     def find(self, record: Bin, directory: int, name: bytes) -> Inode | None:
-        """What has this name in a directory of a bin."""
+        """The inode with this name in a directory of a bin."""
         dentry = self._find(record.epoch, directory, name)
         if dentry is not None:
             return self.inode(record, dentry.inode)
@@ -252,7 +254,7 @@ class Bins:
         return self.inode(record, alive.number)
 
     def listing(self, record: Bin, directory: int, cookie: int) -> Iterator[tuple[Listed, Inode]]:
-        """The names behind ``cookie``, by cookie."""
+        """The entries after ``cookie``, by cookie."""
         both = self._removed(record, directory, cookie), self._ways(record, directory, cookie)
         for listed in heapq.merge(*both, key=lambda one: one.cookie):
             found = self.inode(record, listed.inode)
@@ -268,7 +270,7 @@ class Bins:
             yield Listed(keys.last_number(key), name, inode)
 
     def _ways(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
-        """The directories that are still there, and lead to something that was removed."""
+        """The live subdirectories that are ancestors of a removed name."""
         prefix = keys.binned(record.epoch, keys.numbered(_LEADS, directory))
         leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
         alive = {inode for inode in leading if self._is_in(inode, directory)}
@@ -292,7 +294,7 @@ class Bins:
     # --- removal from the trash
 
     def discard(self, record: Bin, directory: int, name: bytes, context: Context) -> None:
-        """Remove a name for good. NO_ENTRY, NOT_EMPTY."""
+        """Remove a name permanently. ``check_discard`` raises NO_ENTRY or NOT_EMPTY beforehand."""
         dentry = self._find(record.epoch, directory, name)
         assert dentry is not None, "checked before"
         self._forget_name(record.epoch, directory, name, dentry, context)
@@ -302,7 +304,7 @@ class Bins:
         dentry = self._find(record.epoch, directory, name)
         found = None if dentry is None else self.inode(record, dentry.inode)
         if found is None:
-            raise TideError(Code.NO_ENTRY, "in the trash: what leads to something stays")
+            raise TideError(Code.NO_ENTRY, "no deleted entry of this name is in the trash")
         if found.kind is Kind.DIRECTORY and next(self.listing(record, found.number, 0), None):
             raise TideError(Code.NOT_EMPTY, "a directory in the trash")
         return found
@@ -321,8 +323,8 @@ class Bins:
         self._release(dentry, context)
 
     def _release(self, dentry: Dentry, context: Context) -> None:
-        """A name is gone. With its last one a file is an orphan again; until that is deleted it
-        counts for the trash."""
+        """Account for a removed name. With its last name a file becomes an orphan again; it is
+        charged to the trash until it is deleted."""
         number = dentry.inode
         is_last = dentry.kind != Kind.DIRECTORY and not self._count(number, -1)
         if is_last and self._inodes.is_trashed(number):
@@ -330,7 +332,7 @@ class Bins:
             context.effects.append(Orphaned(number))
 
     def sweep(self, most: int, context: Context) -> int:
-        """Delete up to ``most`` records of removed bins; how many these were."""
+        """Delete up to ``most`` records of removed bins, and return their number."""
         swept = 0
         while swept < most and self.has_removed:
             record = next(one for one in self._bins if one.removed)
@@ -350,12 +352,12 @@ class Bins:
 
 
 def in_bin(attributes: Attributes, where: Bin) -> Attributes:
-    """With the number that an inode has in a bin."""
+    """Return the attributes with the number that the inode has in a bin."""
     return replace(attributes, inode=inode_in(where.number, attributes.inode))
 
 
 def shown_in_bin(attributes: Attributes, where: Bin) -> Attributes:
-    """The same, with the permissions by which reads are checked: see `trash_bin_reads.py`."""
+    """As ``in_bin``, with the permissions by which reads are checked: see `trash_bin_reads.py`."""
     if attributes.inode == where.volume:
         attributes = replace(attributes, mode=attributes.mode & 0o700, has_xattrs=False)
     return in_bin(attributes, where)

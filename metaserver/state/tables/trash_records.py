@@ -12,7 +12,7 @@
 | 0x93 volume, 0                        | the number of the volume's top directory           |
 | 0x94 inode                            | Deleted                                            |
 
-An hour has the number of its directory. The top directory of a volume is in hour 0.
+An *hour* is the number of an hourly directory. The top directory of a volume is in hour 0.
 """
 
 from typing import NamedTuple
@@ -30,7 +30,7 @@ TOP = 0
 
 
 class Permissions(NamedTuple):
-    """All that decides who may use an inode. ``acl``: empty if it has none."""
+    """The fields that determine who may use an inode. ``acl``: empty if it has none."""
 
     mode: int
     uid: int
@@ -61,7 +61,7 @@ class TrashDirectory(msgspec.Struct):
     next_cookie: int = 3
     version: int = 1
     deleted_ns: int = 0
-    """The cluster's time when the source was removed; 0: it only leads to deleted names."""
+    """The cluster time when the source was removed; 0: it is only an ancestor of deleted names."""
     restored_as: int = 0
     """The inode that its entries are being restored to; 0: none."""
     process: int = 0
@@ -69,22 +69,22 @@ class TrashDirectory(msgspec.Struct):
 
 
 class TrashEntry(NamedTuple):
-    """A name. ``target``: an inode, or the number of a TrashDirectory."""
+    """An entry of a trash directory. ``target``: an inode, or the number of a TrashDirectory."""
 
     target: int
     is_directory: bool
     cookie: int
     deleted_ns: int = 0
-    """The cluster's time. A directory has it in its own record."""
+    """The cluster time of the deletion. A directory has it in its own record."""
     is_replaced: bool = False
     original: bytes = b""
-    """Of an earlier version: the name that was deleted."""
+    """For an earlier version: the name that was deleted."""
     process: int = 0
     """The process that deleted it; 0: unknown. A directory has it in its own record."""
 
 
 class Hour(NamedTuple):
-    """The deletions of one hour in one volume. ``last_ns``: the cluster's time of the last one."""
+    """An hourly directory of a volume. ``last_ns``: the cluster time of its last deletion."""
 
     volume: int
     number: int
@@ -101,7 +101,7 @@ class Deleted(msgspec.Struct):
     data_version: int
     names: int = 0
     wall_ns: int = 0
-    """The time of day of the last deletion."""
+    """The wall-clock time of the last deletion."""
     log_index: int = 0
     """The entry that changed this record last."""
 

@@ -1,7 +1,7 @@
-"""The names in the trash: for each volume a tree of hours, and in each hour the deleted paths.
+"""The names in the trash: each volume has hourly directories, which contain the deleted paths.
 
 A deletion records its whole path, with the name and the permissions that each directory on it has
-at that moment. These records never follow a later rename or chmod. If a directory has other
+at that moment. These records never follow a later rename or chmod. If a directory has different
 permissions at the next deletion, it gets a second record. So the kernel's ordinary checks along a
 path in the trash allow exactly what they allowed at the moment of the deletion.
 
@@ -52,17 +52,17 @@ class TrashTree:
         batch of deletions walks each path once."""
         self._recorded_in = 0
         self._deletions = 0
-        """In that entry. Each adds a nanosecond, so that the times in a batch keep their order."""
+        """The deletions in that entry. Each adds a nanosecond, so that a batch keeps its order."""
 
     # --- reading
 
     def top(self, volume: int) -> TrashDirectory | None:
-        """The directory with the hours of a volume; None: nothing was ever deleted there."""
+        """The parent of a volume's hourly directories; None: nothing was ever deleted in it."""
         packed = self._kv.get(records.hour_key(volume, records.TOP))
         return None if packed is None else self._stored(unpack(packed))
 
     def directory(self, number: int) -> TrashDirectory | None:
-        """A directory in an hour that is not purged."""
+        """A directory of the tree; None if its hourly directory is purged."""
         found = self._stored(number)
         if found is None or found.hour == records.TOP:
             return None
@@ -76,7 +76,7 @@ class TrashTree:
         return None if packed is None else TrashEntry(*unpack(packed))
 
     def listing(self, directory: TrashDirectory, cookie: int) -> Iterator[tuple[bytes, TrashEntry]]:
-        """The entries behind ``cookie``, by cookie."""
+        """The entries after ``cookie``, by cookie."""
         prefix = records.key_in(directory, records.COOKIE)
         for _, name in self._kv.scan(prefix, records.cookie_key(directory, cookie)):
             if (entry := self.find(directory, name)) is not None:
@@ -89,7 +89,7 @@ class TrashTree:
         return {key[len(prefix) :]: value for key, value in found}
 
     def permissions(self, directory: TrashDirectory) -> Permissions:
-        """Those that a directory had."""
+        """The permissions that a directory had at the deletion."""
         key = records.key_in(directory, records.XATTR, ACCESS)
         acl = self._kv.get(key) if directory.has_xattrs else None
         return Permissions(directory.mode, directory.uid, directory.gid, acl or b"")
@@ -128,7 +128,7 @@ class TrashTree:
             yield volume
 
     def hours(self, volume: int) -> Iterator[Hour]:
-        """The hours of a volume, the oldest first."""
+        """The hourly directories of a volume, the oldest first."""
         prefix = keys.numbered(keys.TRASH_HOUR, volume)
         for _, packed in self._kv.scan(prefix, records.hour_key(volume, records.TOP)):
             yield Hour(*unpack(packed))
@@ -174,12 +174,13 @@ class TrashTree:
         self._note_deletion(here, context)
 
     def forget_paths(self) -> None:
-        """A change within the present entry may move a directory, or change its permissions."""
+        """Clear the path cache: a change in this entry may move a directory or alter its
+        permissions."""
         self._recorded.clear()
 
     def _record_of(self, directory: Inode, context: Context) -> TrashDirectory | None:
-        """The record of a directory in this hour, with all above it. None: the state is damaged,
-        and the directory cannot be reached."""
+        """Return the record of a directory in the current hour, creating it and its ancestors if
+        necessary. None: the state is damaged, and the directory is unreachable."""
         if self._recorded_in != context.log_index:
             self._recorded_in, self._deletions = context.log_index, 0
             self.forget_paths()
@@ -211,7 +212,7 @@ class TrashTree:
     def _directory_for(
         self, parent: TrashDirectory, name: bytes, source: Inode, context: Context
     ) -> TrashDirectory:
-        """The record of a directory with its present permissions; a new one if there is none."""
+        """The record of a directory with its current permissions; a new one if there is none."""
         entry = self.find(parent, name)
         found = self._stored(entry.target) if entry is not None and entry.is_directory else None
         if (
@@ -256,7 +257,7 @@ class TrashTree:
         self._kv.put(records.directory_key(directory.number), pack(directory))
 
     def _enter(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> int:
-        """Add an entry; returns its cookie. The caller puts the directory."""
+        """Add an entry, and return its cookie. The caller stores the directory."""
         earlier = self.find(directory, name)
         if earlier is not None:
             original = earlier.original or name
@@ -300,8 +301,8 @@ class TrashTree:
     def remove(
         self, directory: TrashDirectory, name: bytes, entry: TrashEntry, context: Context
     ) -> None:
-        """Remove a file, or an empty directory; an hour is purged, whatever it contains. The
-        caller puts the directory."""
+        """Remove a file or an empty directory; an hourly directory is purged, whatever it contains.
+        The caller stores the directory."""
         self._kv.delete(records.key_in(directory, records.NAME, name))
         self._kv.delete(records.cookie_key(directory, entry.cookie))
         directory.entries -= 1
@@ -313,7 +314,7 @@ class TrashTree:
             self._release(directory.number, entry, context)
 
     def purge(self, volume: int, hour: int, context: Context) -> None:
-        """Remove an hour, if it exists; ``sweep`` deletes its records."""
+        """Purge an hourly directory, if it exists; ``sweep`` deletes its records."""
         top = self.top(volume)
         entries = () if top is None else self.listing(top, 0)
         found = next((one for one in entries if one[1].target == hour), None)
@@ -322,7 +323,7 @@ class TrashTree:
             self.put(top)
 
     def purge_volume(self, volume: int) -> None:
-        """Remove all hours of a volume, and its top directory."""
+        """Purge all hourly directories of a volume, and remove its top directory."""
         top = self.top(volume)
         if top is None:
             return
@@ -344,7 +345,7 @@ class TrashTree:
         return next((keys.last_number(key) for key, _ in found), None)
 
     def sweep(self, most: int, context: Context) -> None:
-        """Delete up to ``most`` records of purged hours."""
+        """Delete up to ``most`` records of purged hourly directories."""
         while most > 0 and (hour := self._purged_hour()) is not None:
             found = list(islice(self._kv.scan(keys.numbered(keys.TRASH_ENTRY, hour)), most))
             for key, packed in found:
@@ -359,8 +360,8 @@ class TrashTree:
                 most -= 1
 
     def _release(self, directory: int, entry: TrashEntry, context: Context) -> None:
-        """With its last name a file becomes an orphan again. It counts for the trash until it is
-        deleted."""
+        """Account for a removed entry. With its last name a file becomes an orphan again; it is
+        charged to the trash until it is deleted."""
         number = entry.target
         if entry.is_directory:
             self._kv.delete(records.directory_key(number))

@@ -21,8 +21,8 @@ from .inode import Inode
 
 
 class TreeSize(NamedTuple):
-    """All inodes below a directory. ``occupied_bytes`` is what du(1) adds up, ``apparent_bytes``
-    the sum of the sizes of all but directories."""
+    """The totals of all inodes below a directory. ``occupied_bytes`` is what du(1) adds up,
+    ``apparent_bytes`` the sum of the sizes of all non-directories."""
 
     occupied_bytes: int = 0
     apparent_bytes: int = 0
@@ -54,7 +54,7 @@ class TreeSizes:
         return TreeSize(*self.counters.get(_key(directory))[:WIDTH])
 
     def reported(self, directory: int) -> TreeSize:
-        """The part of that size which the parent has."""
+        """The part of a directory's size that it has reported to its parent."""
         return TreeSize(*self.counters.get(_key(directory))[WIDTH:])
 
     def add(self, directory: int, size: Sequence[int], sign: int = 1) -> None:
@@ -74,7 +74,7 @@ class TreeSizes:
         """Report the sizes of up to ``most`` directories to their parents."""
         while most > 0 and (directories := self.unreported(most)):
             most -= len(directories)
-            for directory in reversed(directories):  # it is usually younger than its parent
+            for directory in reversed(directories):  # a child is usually newer than its parent
                 self._kv.delete(keys.numbered(keys.UNREPORTED, directory))
                 self._report(directory)
 
@@ -84,7 +84,7 @@ class TreeSizes:
         return [keys.last_number(key) for _, (key, _) in marks]
 
     def difference(self, directory: int) -> list[int]:
-        """The part of the size of a directory which the parent lacks."""
+        """The part of a directory's size that it has not reported to its parent."""
         row = self.counters.get(_key(directory))
         return [size - reported for size, reported in zip(row, row[WIDTH:], strict=False)]
 

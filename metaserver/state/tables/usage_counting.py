@@ -42,7 +42,7 @@ class UsageCounting:
         )
 
     def inode_changes(self, number: int, new: Inode | None) -> None:
-        """An inode is about to be written, or deleted (None)."""
+        """Account for an inode that is about to be written, or deleted (None)."""
         if not self.is_counted(number):
             return
         old = self._stored(number)
@@ -52,18 +52,18 @@ class UsageCounting:
             self._resize(number, old, new)
 
     def count_first(self, inode: Inode) -> None:
-        """The migration has reached an inode."""
+        """Count an inode that the migration has reached."""
         self._charge(inode.number, None, inode)
         self._resize(inode.number, None, inode)
 
     def trash_changes(self, number: int, *, is_trashed: bool) -> None:
-        """An inode is about to enter the trash, or to leave it."""
+        """Account for an inode that is about to enter or leave the trash."""
         inode = self._stored(number) if self.is_counted(number) else None
         if inode is not None and self._is_trashed(number) != is_trashed:
             self._owners.count(inode, -1 if is_trashed else 1)
 
     def name_changes(self, number: int, directory: int, cookie: int, name: bytes | None) -> None:
-        """An inode gains a name, or loses it (None)."""
+        """Account for an inode that gains a name, or loses it (None)."""
         if self._totals.version < BACK_REFERENCES:
             return
         references = self._back_references

@@ -1,15 +1,15 @@
-"""Volumes: parts of the tree with their own quota, number of copies and caching mode.
+"""Volumes: subtrees with their own quota, replica count and consistency mode.
 
-The unit of administration, as in AFS. The inode number of its root identifies a volume, and an
-inode never changes its volume. The volume with the root of the tree exists from the start, and has
-a record only when something was set for it. Its usage is the total minus that of the others, so
-that a change in it writes no second record.
+A volume is the unit of administration, as in AFS. The inode number of its root identifies it, and
+an inode never changes its volume. The root volume exists from the start, and has a record only once
+it has a setting. Its usage is the total minus the usage of the other volumes, so that a change in
+it writes no second record.
 
-Neither names nor chunks lead from one volume to another. So usage is counted in few places, all in
-``inodes.py``: where an inode is made, where its stored bytes change, and where it is dropped. A
-mount point is an ordinary name that leads to the root of a volume, so a path lookup needs to know
-nothing of volumes. Each operation checks in its deciding half that there is room for all that it
-will need: no entry takes a volume beyond its quota.
+Neither names nor chunks cross volumes. So usage is counted at few points, all in ``inodes.py``:
+when an inode is created, when its stored bytes change, and when it is deleted. A mount point is an
+ordinary entry that refers to the root of a volume, so path lookup ignores volumes. Each operation
+checks in its decide phase that the quota covers all that it needs: no entry takes a volume beyond
+its quota.
 """
 
 from collections.abc import Iterator
@@ -51,7 +51,7 @@ class Volumes:
         self._totals = totals
 
     def get(self, number: int) -> VolumeRecord:
-        """The volume with this number, which an inode has, and its present usage."""
+        """The volume with this number, which must exist, and its current usage."""
         packed = self._kv.get(keys.numbered(keys.VOLUME, number))
         if number != ROOT:
             assert packed is not None, f"volume {number} has no record"
@@ -62,7 +62,7 @@ class Volumes:
         return found
 
     def exists(self, number: int) -> bool:
-        """Whether there is such a volume, or it is still being removed."""
+        """Whether a volume exists, including one that is being removed."""
         return number == ROOT or self._is_known(number)
 
     def require(self, number: int, *, removed: bool = False) -> VolumeRecord:
@@ -76,7 +76,8 @@ class Volumes:
         return volume
 
     def without_trash(self, volume: VolumeRecord) -> VolumeRecord:
-        """With the usage that counts for its quota. The leader empties what does not fit beside."""
+        """Return a volume with the usage that counts for its quota. The leader purges trash that
+        does not fit into the rest of the quota."""
         packed = self._kv.get(keys.numbered(keys.TRASH, volume.root))
         _, inodes, size = (None, 0, 0) if packed is None else unpack(packed)
         return replace(
@@ -88,7 +89,7 @@ class Volumes:
         self._kv.put(keys.numbered(keys.VOLUME, volume.root), pack(volume))
 
     def all(self) -> Iterator[VolumeRecord]:
-        """Every volume, the one with the root of the tree first."""
+        """Every volume, the root volume first."""
         yield self.get(ROOT)
         for key, _ in self._kv.scan(keys.VOLUME, keys.numbered(keys.VOLUME, ROOT)):
             yield self.get(keys.last_number(key))
@@ -109,8 +110,9 @@ class Volumes:
             self.put(volume)
 
     def check_space(self, number: int, *, inodes: int = 0, stored_bytes: int = 0) -> None:
-        """OVER_QUOTA when a volume may not use so much more, NO_ENTRY for new inodes in a removed
-        one. A change that needs no more is never refused, even if the quota is below the usage."""
+        """Raise OVER_QUOTA if a volume may not use these additional amounts, NO_ENTRY for new
+        inodes in a removed volume. A change that adds nothing is never refused, even above the
+        quota."""
         if (inodes <= 0 and stored_bytes <= 0) or not self._is_known(number):
             return
         volume = self.without_trash(self.get(number))

@@ -1,4 +1,4 @@
-"""Extended attributes."""
+"""The table of extended attributes."""
 
 from collections.abc import Iterator
 
@@ -22,13 +22,13 @@ class Xattrs:
         return self.get(inode.number, name) if inode.xattrs else None
 
     def put(self, inode: Inode, name: bytes, value: bytes) -> None:
-        """Set an attribute. The caller puts the inode."""
+        """Set an attribute. The caller stores the inode."""
         self._count(inode)
         inode.xattrs += self.get(inode.number, name) is None
         self._kv.put(keys.named(keys.XATTR, inode.number, name), value)
 
     def delete(self, inode: Inode, name: bytes) -> bool:
-        """Delete an attribute; whether it existed. The caller puts the inode."""
+        """Delete an attribute, and return whether it existed. The caller stores the inode."""
         self._count(inode)
         if self.of_name(inode, name) is None:
             return False

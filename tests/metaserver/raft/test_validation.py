@@ -45,9 +45,9 @@ BAD = {
     "fewer records than it says": (*append(1, 2, 1, (1, 3), count=2), MALFORMED, "1 records"),
     "a hole between records": (*append(1, 2, 1, (1, 3), (1, 5)), MALFORMED, "record 5 in place"),
     "a hole behind the previous one": (*append(1, 2, 1, (1, 4)), MALFORMED, "record 4 in place"),
-    "terms that fall": (*append(2, 2, 1, (2, 3), (1, 4)), MALFORMED, "behind one of 2"),
-    "an older term than the previous one's": (*append(3, 2, 2, (1, 3)), MALFORMED, "behind one"),
-    "a record of a term to come": (*append(1, 2, 1, (1, 3), (2, 4)), MALFORMED, "while it is 1"),
+    "terms that fall": (*append(2, 2, 1, (2, 3), (1, 4)), MALFORMED, "after one of term 2"),
+    "an older term than the previous one's": (*append(3, 2, 2, (1, 3)), MALFORMED, "after one"),
+    "a record of a term to come": (*append(1, 2, 1, (1, 3), (2, 4)), MALFORMED, "while in term 1"),
     "a record of no term": (*append(1, 0, 0, (0, 1)), MALFORMED, "of term 0"),
     "a previous record of no term": (*append(1, 2, 0, (1, 3)), MALFORMED, "record 2 is of term 0"),
     "a term of no record": (*append(1, 0, 1, (1, 1)), MALFORMED, "record 0 is of term 1"),
@@ -60,7 +60,7 @@ BAD = {
     "a group of nobody": (
         *append(1, 2, 1, (1, 3), kind=Kind.MEMBERS, body=NOBODY),
         MALFORMED,
-        "group of nobody",
+        "group without voters",
     ),
     "records with something else": (
         Heartbeat(1, 0, 1),
@@ -77,9 +77,9 @@ BAD = {
     "a negative index": (AppendReply(1, True, -1, 0, 0), (), MALFORMED, "negative"),
     "a negative round": (HeartbeatReply(1, -1, 0), (), MALFORMED, "negative"),
     "a negative read": (ReadIndex(1, 1, -2), (), MALFORMED, "negative"),
-    "another committed record": (*append(2, 1, 1, (2, 2)), INVALID, "record 2, a committed one"),
-    "another committed record before": (*append(2, 2, 2, (2, 3)), INVALID, "a committed one"),
-    "more than this disk ever had": (Heartbeat(1, 90, 1), (), INVALID, "lost what it promised"),
+    "another committed record": (*append(2, 1, 1, (2, 2)), INVALID, "the committed record 2"),
+    "another committed record before": (*append(2, 2, 2, (2, 3)), INVALID, "the committed record"),
+    "more than this disk ever had": (Heartbeat(1, 90, 1), (), INVALID, "lost acknowledged records"),
 }
 
 
@@ -103,8 +103,8 @@ def test_refused_by_a_follower(what):
         (Envelope(2, 3, Heartbeat(9, 0, 1)), INVALID, "a message for 0000000000000003"),
         (Envelope(1, 1, Heartbeat(9, 0, 1)), INVALID, "two members have the id"),
         (Envelope(0, 1, Heartbeat(9, 0, 1)), MALFORMED, "0 is not the id"),
-        (Envelope(2, 1, Heartbeat(1, 0, 1)), INVALID, "in which another one leads"),
-        (Envelope(2, 1, Append(1, 0, 0, 0, 0, [])), INVALID, "in which another one leads"),
+        (Envelope(2, 1, Heartbeat(1, 0, 1)), INVALID, "which has another leader"),
+        (Envelope(2, 1, Append(1, 0, 0, 0, 0, [])), INVALID, "which has another leader"),
         (Envelope(2, 1, AppendReply(1, True, 9, 0, 0)), INVALID, "confirms record 9"),
         (Envelope(2, 1, HeartbeatReply(1, 99, 0)), INVALID, "answers round 99"),
     ],

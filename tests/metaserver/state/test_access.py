@@ -86,7 +86,7 @@ def test_an_empty_list_means_that_no_machine_has_access(new_cluster):
     with pytest.raises(TideError, match="upgrade the others"):
         listed()
     cluster.do(RaiseVersion(ACCESS))
-    with pytest.raises(TideError, match="everybody may use"):
+    with pytest.raises(TideError, match="is not secured"):
         listed()
     cluster.do(SecureCluster(b"certificate", b"key"))
     assert listed() == []

@@ -444,7 +444,7 @@ def findings(tables):
 def test_a_lost_wake_up_is_found(tables, inode, processes):
     (held,) = tables.locks.held(inode, LockKind.RANGE)
     tables.locks.change([held], [])
-    assert "nothing is in its way, and it still waits" in findings(tables)
+    assert "nothing blocks it, but it still waits" in findings(tables)
     tables.locks.change([], [held])
 
 
@@ -452,7 +452,7 @@ def test_a_lock_of_the_dead_is_found(tables, inode, processes):
     (held,) = tables.locks.held(inode, LockKind.RANGE)
     for stray in (held._replace(session=77), held._replace(inode=77)):
         tables.locks.change([], [stray])
-        assert "is gone" in findings(tables) or "is over" in findings(tables)
+        assert "is missing" in findings(tables) or "has ended" in findings(tables)
         tables.locks.change([stray], [])
     assert findings(tables) == ""
 
