@@ -59,7 +59,7 @@ MUTATIONS = {
     ),
     "lease-without-drift": Mutation(
         "heartbeats",
-        "max(0, patience_ns - patience_ns // timing.drift_parts - timing.drift_ns)",
+        "max(0, vote_timeout_ns - vote_timeout_ns // timing.drift_parts - timing.drift_ns)",
         "vote_timeout_ns",
     ),
     "lease-from-the-answer": Mutation(
