@@ -1,4 +1,4 @@
-"""The configuration file of a metaserver, which `deploy/` or a person writes."""
+"""The configuration file of a metaserver, written by `deploy/` or by an administrator."""
 
 import msgspec
 
@@ -28,81 +28,129 @@ from .storage.log_format import CLUSTER_ID_MAX_BYTES
 
 
 class MemberConfig(Config, frozen=True, kw_only=True):
-    """One metaserver of the group, and its addresses, the preferred one first."""
+    """One metaserver of the group: an entry of ``members``."""
 
     server: int
+    """The id of the member: the value of ``server`` in its own configuration file."""
     host: str = ""
+    """The name of the member's machine. Its ``unix:`` addresses are used only by metaservers with
+    the same host name."""
     addresses: list[str]
+    """The addresses at which the member is reached, the preferred one first: ``tcp:HOST:PORT`` or
+    ``unix:PATH``. At least one is required."""
 
 
 class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The configuration of one metaserver. Keys with a default are optional."""
 
     cluster: str
+    """The id of the cluster. All servers of a cluster must have the same value."""
     server: int
+    """The id of this metaserver, from 1 to 2^63 - 1. It must be unique in the cluster, and the id
+    of a removed member cannot be used again."""
     data: str
+    """The data directory, which holds the operation log, the state and the checkpoints."""
     listen: list[str]
+    """The addresses on which the metaserver accepts connections: ``tcp:HOST:PORT`` or
+    ``unix:PATH``. At least one is required."""
     host: str = ""
+    """The name of this machine. It appears in the status and in metrics, and identifies the members
+    that can be reached at ``unix:`` addresses."""
     members: list[MemberConfig] = msgspec.field(default_factory=list)
-    """The group: its founders when the directory is formatted, later the addresses of its members,
-    which take precedence over those in the log. Empty: a group of one."""
+    """The metaservers of the group. When the data directory is formatted, the list names the
+    founding members: an odd number, at most 9, including this server. Afterwards it supplies
+    addresses, which take precedence over those in the operation log. Empty: a group of one."""
     raft_heartbeat: Duration = Duration(RAFT_HEARTBEAT_MS)
-    """The interval of a leader's heartbeats."""
+    """The interval at which the leader sends Raft heartbeats to the other metaservers."""
     election_timeout: Duration = Duration(RAFT_ELECTION_MIN_MS)
-    """A follower that hears no leader for so long, and up to twice as long, stands for election."""
+    """How long a follower waits without a message from the leader before it starts an election. The
+    actual wait is random, up to twice this value. Must be at least four times
+    ``raft_heartbeat``."""
     replicas: int = REPLICAS_DEFAULT
-    """For a cluster that this start formats. Later the state has it."""
+    """The initial replica count of a new cluster, from 1 to 9. It has no effect on an existing
+    cluster: use ``tidefs cluster set``."""
     log_level: str = "info"
+    """The lowest severity that is logged: ``debug``, ``info``, ``warning`` or ``error``."""
     metrics: str = ""
-    """The address of the HTTP endpoint for Prometheus; empty: there is none."""
+    """The address of the HTTP endpoint for Prometheus: ``HOST:PORT``, or ``PORT`` for the loopback
+    interface. Empty: no endpoint."""
     identity: str = ""
-    """A directory with ``certificate.pem`` and ``key.pem``: then TCP is used under TLS only."""
+    """The directory with this server's ``certificate.pem`` and ``key.pem``. If it is set, all TCP
+    connections require mutual TLS."""
     access: str = ""
-    """The directory with the authority (`fs/access/authority_files.py`), if that is another one."""
+    """The directory with the files of the certificate authority. Requires ``identity``. Empty: the
+    files are in the ``identity`` directory."""
     ready_file: str = ""
+    """A file to which the metaserver writes its addresses once it listens. Empty: no file."""
     root_mode: int = 0o755
+    """The permission bits of the root directory of a new cluster. It has no effect on an existing
+    cluster."""
     root_uid: int = 0
+    """The user id that owns the root directory of a new cluster. It has no effect on an existing
+    cluster."""
     root_gid: int = 0
+    """The group id of the root directory of a new cluster. It has no effect on an existing
+    cluster."""
     session_lease: Duration = Duration(SESSION_LEASE_MS)
+    """How long the session of a client stays valid without renewal. The locks and leases of an
+    unreachable client block other clients for about this long."""
     heartbeat: Duration = Duration(HEARTBEAT_MS)
+    """The interval at which chunkservers send heartbeats to the leader. They receive this value
+    when they register."""
     chunkserver_dead: Duration = Duration(CHUNKSERVER_DEAD_MS)
-    """A chunkserver that is silent for so long counts as down. After a start, all have so long to
-    return."""
+    """How long a chunkserver may be silent before it counts as down. A new leader also waits this
+    long for the chunkservers to register."""
     repair_after: Duration = Duration(2 * CHUNKSERVER_DEAD_MS)
-    """The copies of a chunkserver that is down for so long are replaced, and no earlier than that
-    after a start."""
+    """How long a chunkserver must be down before its replicas are re-replicated. A new leader also
+    waits this long before it starts any re-replication."""
     domain_label: str = "rack"
-    """Chunkservers with the same value of this label may fail together, so the copies of a chunk
-    are put on others, if possible."""
+    """The chunkserver label that defines failure domains. Chunkservers with the same value of this
+    label can fail together, so the replicas of a chunk are placed in different domains where
+    possible."""
     move_rate: Size = Size(MOVE_BYTES_PER_S)
-    """How many bytes a second are copied to move chunks between chunkservers; 0: none are moved."""
+    """The total number of bytes per second that are copied to drain chunkservers, spread replicas
+    and balance free space. 0 disables these moves. Re-replication is not limited by it."""
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
+    """How long a replica must belong to no file and no reservation before garbage collection
+    deletes it."""
     trash: Duration = Duration(TRASH_MS)
-    """For so long what is deleted is kept, in volumes for which nothing was set. The first leader
-    puts it into the state, and later the state has it."""
+    """How long deleted files stay in the trash, in volumes without a retention of their own. The
+    first leader stores this value in the cluster's metadata; later changes of the key have no
+    effect."""
     backup_max_age: Duration | None = None
-    """A backup that is older is a problem: see ``service/health/recovery.py``. 0: no limit."""
+    """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If
+    set, the check also warns when no backup exists. 0 disables the check. Unset: 7 days, once the
+    cluster has had a backup."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR
+    """The number of replicas that a write must reach, at least 1. With fewer available, writes
+    cannot proceed. A volume with a lower replica count needs only that count."""
     checkpoint_entries: int = CHECKPOINT_ENTRIES
+    """The number of operation log entries between two checkpoints, at least 1."""
     log_segment: Size = Size(LOG_SEGMENT_BYTES)
+    """The size of each file of the operation log. Must exceed 8 MiB, the size of the largest
+    record."""
 
     def check(self, name: str) -> None:
-        """BAD_CONFIG, with the file ``name`` and the key, when a value is invalid."""
+        """Raise BAD_CONFIG, with the file ``name`` and the key, if a value is invalid."""
         for key, good, why in (
             ("cluster", 0 < len(self.cluster.encode()) <= CLUSTER_ID_MAX_BYTES, _CLUSTER),
             ("server", 0 < self.server < 1 << 63, "must be between 1 and 2^63 - 1"),
-            ("data", bool(self.data), "must name a folder"),
+            ("data", bool(self.data), "must name a directory"),
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:7000"),
             ("replicas", 0 < self.replicas <= REPLICAS_MAX, f"must be 1 to {REPLICAS_MAX}"),
             ("replicas_min", self.replicas_min > 0, "must be at least 1"),
             ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
-            ("access", bool(self.identity) or not self.access, "goes with identity"),
+            ("access", bool(self.identity) or not self.access, "requires identity"),
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),
             ("log_segment", self.log_segment > LOG_RECORD_MAX_BYTES, _SEGMENT),
             ("raft_heartbeat", self.raft_heartbeat > 0, "must be at least 1ms"),
             ("election_timeout", self.election_timeout >= 4 * self.raft_heartbeat, _TIMEOUT),
-            ("members", len(self.members) <= MEMBERS_MAX, f"can be {MEMBERS_MAX} at most"),
+            (
+                "members",
+                len(self.members) <= MEMBERS_MAX,
+                f"can have at most {MEMBERS_MAX} entries",
+            ),
         ):
             if not good:
                 raise TideError(Code.BAD_CONFIG, f"{name}: {key} {why}")
@@ -122,12 +170,13 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
                 if seen.setdefault(address, member.server) != member.server:
                     raise _bad_member(
                         name,
-                        f"{address} cannot be of server {seen[address]} and of {member.server}",
+                        f"{address} cannot belong to both server {seen[address]} and"
+                        f" {member.server}",
                     )
 
     def founders(self, name: str) -> list[ServerPlace]:
-        """The founders of the group, when its directories are formatted. BAD_CONFIG as in
-        ``check``."""
+        """The founding members, for formatting a data directory. Raises BAD_CONFIG as ``check``
+        does."""
         if not self.members:
             return [self.own_place]
         if self.server not in [member.server for member in self.members]:
@@ -135,19 +184,19 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
         if len(self.members) % 2 == 0:
             raise _bad_member(
                 name,
-                f"names {len(self.members)} servers: a group of an even number survives no more"
-                " failures than one less; name one less, or one more",
+                f"names {len(self.members)} servers: an even number tolerates no more"
+                " failures than one server fewer; add or remove one",
             )
         return self.places
 
     @property
     def places(self) -> list[ServerPlace]:
-        """The places of the members in the configuration."""
+        """The addresses of the configured members."""
         return [ServerPlace(one.server, one.host, list(one.addresses)) for one in self.members]
 
     @property
     def own_place(self) -> ServerPlace:
-        """The place of this server, for the others."""
+        """The address at which the other members reach this server."""
         for place in self.places:
             if place.server == self.server:
                 return place

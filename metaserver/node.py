@@ -1,7 +1,7 @@
-"""A metaserver on given ports: its parts put together, and the life of a member.
+"""Assembles a metaserver on given ports, and runs the life cycle of one member.
 
-It recovers, takes part in consensus, and listens. Whenever it is elected it leads a term, with
-tables that are made from the state.
+The member recovers its state, takes part in consensus, and listens. Whenever it is elected, it
+leads a term with tables that are rebuilt from the state.
 """
 
 import logging
@@ -57,12 +57,11 @@ async def run_node(
 ) -> None:
     """Serve until ``stopping`` is set (a leader then hands over first), or until cancelled.
 
-    It is started when it listens, whichever member leads; the value is its addresses. A member that
-    is alone in its group had time to become its leader by then. ``access``: None: everybody may use
-    the server.
+    The task reports its addresses as soon as it listens, whichever member leads. The only member of
+    a group has had time to become leader by then. ``access`` is None in an unsecured cluster.
 
-    TideError: FOREIGN_FOLDER or CORRUPT for what is in the data directory, INVALID for an address
-    that cannot be listened on, DEVICE_ERROR when the disk of the log fails.
+    Raises TideError: FOREIGN_FOLDER or CORRUPT for the contents of the data directory, INVALID for
+    an address that cannot be listened on, DEVICE_ERROR if the disk of the log fails.
     """
     identity = Identity(config.cluster, METASERVER, config.server)
     founders = await open_directory(ports.disk, identity, config.data, config.own_place)
@@ -95,17 +94,17 @@ async def run_node(
 
 
 def _check_cluster(config: MetaserverConfig, driver: Driver) -> None:
-    """The state must be of the cluster that the identity file names, or new."""
+    """Check that the state is new or belongs to the cluster that the identity file names."""
     found = driver.state.totals.cluster
     if found not in ("", config.cluster):
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"the state in {config.data} is of cluster {found}, not {config.cluster}",
+            f"the state in {config.data} belongs to cluster {found}, not {config.cluster}",
         )
 
 
 class _Node:
-    """One member, composed. Its tasks run in ``nursery``."""
+    """The components of one member. Their tasks run in ``nursery``."""
 
     def __init__(
         self,
@@ -164,14 +163,14 @@ class _Node:
         )
 
     async def start(self, listeners: Sequence[Listener]) -> None:
-        """Begin everything that runs as long as the process."""
+        """Start the tasks that run for the lifetime of the process."""
         await self._receiver.tidy()
         self._nursery.start_soon(self._driver.run, self._send)
         for task in (
             self._checkpointer.run,
             self._handover.run,
             self._upgrade.run,
-            self._sender.run,  # also before a term is led: it may take a snapshot to commit
+            self._sender.run,  # needed before a term begins: a commit may require a snapshot
             self._router.keep_announcing_members,
             self._router.state_checks.run,
             self._router.backups.run,
@@ -190,7 +189,7 @@ class _Node:
             self._nursery.start_soon(serve_metrics, network, address, self._monitor.samples)
 
     async def _remember_members(self, memory: MemberMemory, addresses: MemberAddresses) -> None:
-        """Store the members outside of the data directory: commands need them if that is lost."""
+        """Store the member list outside the data directory: commands need it if that is lost."""
         addresses.remembered = await memory.load()
         self._nursery.start_soon(memory.run)
         while True:
@@ -198,14 +197,14 @@ class _Node:
             await self._router.wait_other_than(self._driver.core.configuration)
 
     async def wait_if_alone(self) -> None:
-        """Wait until this member leads, if it is alone in its group. It needs no election; only a
-        full disk keeps it from leading."""
+        """If this member is the only voter, wait until it leads. It needs no election; only a full
+        disk prevents it from leading."""
         if self._driver.core.configuration.voters == [self._config.server]:
             with trio.move_on_after(ALONE_TIMEOUT_MS / 1000):
                 await self._router.wait_leading()
 
     async def hand_over(self) -> None:
-        """Before it ends on purpose: else the others would wait for an election time-out."""
+        """Transfer the leadership before a shutdown, to spare the others an election timeout."""
         with trio.move_on_after(self._config.election_timeout / 1000):
             await self._router.hand_over()
 
@@ -221,7 +220,7 @@ class _Node:
         self._nursery.start_soon(self._router.watch, peer)
 
     def _send(self, envelopes: Sequence[Envelope]) -> None:
-        # Consensus decides who is a member. The transport must be connected to these first.
+        # Raft determines the members, and the transport must know them before it sends.
         self._transport.learn(self._driver.core.configuration)
         self._transport.send(envelopes)
 

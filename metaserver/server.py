@@ -1,4 +1,4 @@
-"""A metaserver process: the ``tidefs metaserver`` command, and a clean end at SIGTERM."""
+"""The ``tidefs metaserver`` command: runs a metaserver process, and stops cleanly on SIGTERM."""
 
 import os
 
@@ -42,10 +42,10 @@ from .storage.store_lmdb import LmdbStores
     "--format",
     "formatting",
     is_flag=True,
-    help="Format the empty data folder of a founder of the group in `members`, and exit.",
+    help="Format the empty data directory of a founding member listed in `members`, and exit.",
 )
 @click.option(
-    "--join", is_flag=True, help="With --format: for a metaserver that joins a group later."
+    "--join", is_flag=True, help="With --format: prepare to join an existing group instead."
 )
 def metaserver(config_path: str, formatting: bool, join: bool) -> None:
     """Run one metaserver in the foreground, for a service manager.
@@ -54,7 +54,9 @@ def metaserver(config_path: str, formatting: bool, join: bool) -> None:
     also writes the configuration files.
     """
     if join and not formatting:
-        raise click.UsageError("--join needs --format: it says how the data folder is formatted")
+        raise click.UsageError(
+            "--join needs --format: it selects how the data directory is formatted"
+        )
     try:
         if formatting:
             done = trio.run(_format, config_path, join)
@@ -66,9 +68,9 @@ def metaserver(config_path: str, formatting: bool, join: bool) -> None:
 
 
 async def _format(config_path: str, join: bool) -> bool:
-    """Format the data directory that a configuration names; False when that was done before.
+    """Format the configured data directory. Return False if it is already formatted.
 
-    TideError: BAD_CONFIG, or FOREIGN_FOLDER for a directory that is in use for something else.
+    Raises BAD_CONFIG, or FOREIGN_FOLDER if the directory is used for something else.
     """
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
@@ -80,7 +82,7 @@ async def _format(config_path: str, join: bool) -> bool:
 
 
 async def _run_server(config_path: str) -> None:
-    """Serve until SIGTERM or SIGINT. TideError says why it cannot."""
+    """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
     set_up(config.log_level)

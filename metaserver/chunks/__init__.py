@@ -1,1 +1,1 @@
-"""Where chunks are: locations, grants, placement, re-replication, garbage collection."""
+"""Chunk management: locations, write grants, placement, re-replication, garbage collection."""

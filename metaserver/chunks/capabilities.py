@@ -1,8 +1,8 @@
-"""The keys of capabilities: made by each leader, and told to the chunkservers.
+"""Generates the keys that sign capabilities, and distributes them to the chunkservers.
 
-They are changed every hour, and whenever a machine loses access: then all capabilities that were
-given out are void, and clients get new ones with the next layout. They are also retired before
-each snapshot: then the capabilities that were given out allow no write.
+Each leader has its own keys. It rotates them every hour, and whenever a machine loses access. A
+loss of access invalidates all issued capabilities, and clients get new ones with the next layout.
+The keys are also retired before each snapshot: capabilities of a retired key allow no writes.
 """
 
 from collections.abc import Sequence
@@ -21,13 +21,14 @@ from .connections import ChunkserverConnections
 
 CHANGED_EACH_S = 3_600
 RETIRED_MAX = 8
-"""A client whose capability is of an older key gets a new layout."""
+"""The number of retired keys to retain. A client with a capability of an older key fetches a new
+layout."""
 LOOK_AGAIN_S = 60
-"""The time of day may be changed: so the end of an access is looked for at least that often."""
+"""The longest interval between checks for expired access, because the wall clock may be changed."""
 
 
 class Capabilities:
-    """Those of one leader. There are none while everybody may use the cluster."""
+    """The capability keys of one leader. An unsecured cluster has none."""
 
     def __init__(
         self,
@@ -42,39 +43,39 @@ class Capabilities:
         self._randomness = randomness
         self._changed = trio.Event()
         self.keys: Keys | None = None
-        """For a chunkserver that registers."""
+        """The current keys, which a chunkserver receives when it registers."""
         self.retired: tuple[bytes, ...] = ()
         self._telling = trio.Lock()
         if state.authority() is not None:
             self._make_keys([])
 
     def give(self, places: Sequence[ChunkPlace], right: Right) -> list[bytes]:
-        """One for each place."""
+        """Issue one capability for each chunk; none in an unsecured cluster."""
         if self.keys is None:
             return []
         key = self.keys.keys[0]
         return [capability(key, place.handle, right) for place in places]
 
     def check(self, handle: int, shown: bytes) -> None:
-        """NO_CAPABILITY, unless that is the one to write this chunk."""
+        """Raise NO_CAPABILITY unless ``shown`` is a capability to write this chunk."""
         if self.keys is None:
             return
         if not allows(shown, (*self.keys.keys, *self.retired), handle, TO_WRITE):
             raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
     def access_changed(self) -> None:
-        """Some machine may have lost access: nothing that was given out counts any more."""
+        """Invalidate all issued capabilities, because a machine may have lost access."""
         self._make_keys([])
         self._changed.set()
 
     async def end_writes(self) -> None:
-        """Retire the keys, on all chunkservers that stay connected."""
+        """Retire the keys on all chunkservers that stay connected."""
         if self.keys is not None:
             self._make_keys([], (*self.keys.keys, *self.retired)[:RETIRED_MAX])
             await self._tell()
 
     async def run(self) -> None:
-        """Change the keys in time, and tell them. For ever."""
+        """Rotate the keys when due and distribute them, until cancelled."""
         made_s = trio.current_time()
         while True:
             now_s = self._clock.wall_ns() // 10**9
@@ -113,7 +114,8 @@ class Capabilities:
         return any(before_s < access.until_s <= now_s for access in self._state.accesses())
 
     async def _tell(self) -> None:
-        """A chunkserver that does not answer registers again, and gets the keys with that."""
+        """Send the keys to all chunkservers. A chunkserver that does not reply is disconnected, and
+        receives them when it registers again."""
         async with self._telling:  # older keys must not overtake newer ones
             assert self.keys is not None
             request = SetKeys(self.keys, self.retired)
@@ -122,4 +124,4 @@ class Capabilities:
         for server, outcome in outcomes.items():
             peer = self._connections.get(server)
             if isinstance(outcome, TideError) and peer:
-                peer.close(f"it has not taken the keys of capabilities: {outcome}")
+                peer.close(f"it did not accept the capability keys: {outcome}")

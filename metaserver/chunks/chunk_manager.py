@@ -1,7 +1,7 @@
-"""The chunks of one term: who holds copies, who may write them, and which handles are reserved.
+"""Tracks the chunks during one term: replica locations, write grants and reserved handles.
 
-All of it is in memory. After a failover chunkservers register again and report what they hold, and
-sessions name the chunks that they have reserved. Until then no copy is taken to be lost.
+These tables are held in memory only. After a failover, chunkservers register again and report their
+replicas, and sessions reclaim their reserved chunks. Until then no replica is considered lost.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 
 
 class ChunkManager:
-    """The tables about chunks of one leader, and the tasks that keep them right."""
+    """One leader's chunk tables, and the tasks that maintain them."""
 
     def __init__(
         self,
@@ -92,9 +92,9 @@ class ChunkManager:
         self._is_late = False
 
     async def begin(self) -> None:
-        """Reserve handles, before any session is served. NOT_LEADER: the term is over.
+        """Reserve handles before any session is served. Raises NOT_LEADER if the term has ended.
 
-        On a full disk there are none at first; reads work all the same.
+        If the disk is full, the term begins without handles; reads still work.
         """
         try:
             reserved = await perform_with_retry(
@@ -109,7 +109,7 @@ class ChunkManager:
             self.handles.add(reserved.first, reserved.count)
 
     async def run(self) -> None:
-        """For ever."""
+        """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._close_silent)
             nursery.start_soon(self._settle_in_time)
@@ -118,9 +118,9 @@ class ChunkManager:
     # --- chunkservers ------------------------------------------------------------------------
 
     def register(self, peer: Peer, request: Register) -> None:
-        """A chunkserver is up, and reached on this connection. Its chunks will be reported.
+        """Register a chunkserver on this connection. Its chunk report follows.
 
-        IN_USE: another process has its id.
+        Raises IN_USE if another process has the same id.
         """
         place = request.place
         known, recorded = self.servers.get(place.server), self._recorded_place(place.server)
@@ -149,7 +149,7 @@ class ChunkManager:
         return None
 
     def set_maintenance(self, servers: Iterable[int]) -> None:
-        """These servers, of any role, are in maintenance, and no others."""
+        """Set the complete list of servers in maintenance. Servers of other roles are ignored."""
         admitted = (record.server for record in self._state.servers() if record.role == CHUNKSERVER)
         found = frozenset(servers).intersection(admitted)
         if found != self.servers.in_maintenance:
@@ -157,7 +157,8 @@ class ChunkManager:
             self.changed()
 
     def servers_changed(self) -> None:
-        """The state has other chunkservers that are to be emptied, or knows some no more."""
+        """Update the tables after the state has changed which chunkservers are draining or
+        forgotten."""
         self.servers.drain(self._state.draining())
         self.set_maintenance(self.servers.in_maintenance)
         admitted = {record.server for record in self._state.servers()}
@@ -177,7 +178,7 @@ class ChunkManager:
             done(error, 0)
 
     def disconnected(self, peer: Peer) -> None:
-        """A connection of a chunkserver is closed."""
+        """Handle the closed connection of a chunkserver."""
         server = peer.remote.server
         if self.connections.drop(server, peer):
             log.warning("chunkserver %016x is down", server)
@@ -186,7 +187,7 @@ class ChunkManager:
             self.changed()
 
     def heartbeat(self, server: int, request: Heartbeat) -> None:
-        """A chunkserver is alive, and says how much room it has."""
+        """Record a chunkserver's heartbeat, with its free space and clock error."""
         self.servers.heartbeat(
             server, request.total_bytes, request.free_bytes, self._clock.now_ns()
         )
@@ -194,30 +195,31 @@ class ChunkManager:
             found.clock_error_ns = request.wall_ns - self._driver.group_clock.wall_ns()
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
-        """A part of the list of all chunks of a chunkserver."""
+        """Record one part of a chunkserver's chunk report."""
         self.servers.report(server, reports, last=last)
         if last:
             self._check_settled()
             self.changed()
 
     def report_bad(self, server: int, request: ReportBad) -> None:
-        """A chunkserver has found a block that does not match its checksum."""
+        """Record that a chunkserver has found a block that does not match its checksum."""
         self.servers.damaged(server, request.handle, Damage(request.version, request.offset))
         self.grants.forget(request.handle)
         self.changed()
 
     def changed(self) -> None:
-        """There may be copies to make or to delete: wake who waits for ``next_change``."""
+        """Wake the task that waits for ``next_change``: replicas may have to be created or
+        deleted."""
         self._changed.set()
 
     def next_change(self) -> trio.Event:
-        """An event that is set by the first change after this call."""
+        """Return an event that the first change after this call sets."""
         self._changed = trio.Event()
         return self._changed
 
     async def _close_silent(self) -> None:
-        """Close the connections of chunkservers that are not heard of. This also reads the clock as
-        often as ``pause_aware_clock.py`` asks for."""
+        """Close the connections of silent chunkservers. This loop also reads the clock as often as
+        ``pause_aware_clock.py`` requires."""
         while True:
             await trio.sleep(self._config.heartbeat / 1000)
             for server in self.servers.silent(self._clock.now_ns()):
@@ -229,7 +231,8 @@ class ChunkManager:
 
     @property
     def settled(self) -> bool:
-        """Whether the chunkservers of the cluster have reported, or had their time to do so."""
+        """Whether all chunkservers have reported their chunks, or the wait for them has timed
+        out."""
         return self._settled.is_set()
 
     async def wait_settled(self) -> None:
@@ -243,8 +246,12 @@ class ChunkManager:
             self._settled.set()
 
     async def _settle_in_time(self) -> None:
-        """A chunkserver that has not registered by then is down. One that has, and is still
-        reporting, gets more time: whatever is written meanwhile must be copied to it again."""
+        """Stop waiting for chunk reports after a timeout.
+
+        A chunkserver that has not registered within ``chunkserver_dead`` is down. A chunkserver
+        that is still reporting gets more time, because whatever is written without it must be
+        copied to it later.
+        """
         await trio.sleep(self._config.chunkserver_dead / 1000)
         self._is_late = True
         self._check_settled()
@@ -255,8 +262,8 @@ class ChunkManager:
     # --- reserved chunks ---------------------------------------------------------------------
 
     def resume(self, session: int, reserved: Iterable[tuple[int, int, int]]) -> None:
-        """The session claims these (inode, index, handle) again, which it has not committed, and
-        has reserved no others."""
+        """Restore a session's uncommitted (inode, index, handle) reservations, and drop its
+        others."""
         claimed = [
             handle
             for inode, index, handle in reserved
@@ -265,7 +272,8 @@ class ChunkManager:
         self.reservations.keep_only(session, claimed)
 
     def _claim_again(self, session: int, inode: int, index: int, handle: int) -> bool:
-        """Reserve a chunk again, unless the file has one there by now, or had one that is gone."""
+        """Reserve a chunk again, unless the file has a chunk at that index or has dropped one
+        since. Return whether the session holds the reservation."""
         before = self.reservations.at(session, inode, index)
         if before is not None or handle in self.reservations:
             return before is not None and before.handle == handle
@@ -275,7 +283,7 @@ class ChunkManager:
         try:
             dropped = self._state.dropped_handle(inode, index)
             is_there = bool(self._state.chunks(inode, index, 1))
-        except TideError:  # the file is gone, or never was
+        except TideError:  # the file is deleted, or never existed
             return False
         is_used = self._state.chunk(handle) is not None
         if is_there or is_used or not dropped < handle < self._state.totals.next_handle:
@@ -285,7 +293,8 @@ class ChunkManager:
         return True
 
     def give_back(self, handle: int, session: int) -> bool:
-        """The session does not need a chunk that it reserved; whether it had reserved it."""
+        """Release a chunk that the session does not need. Return whether the session had reserved
+        it."""
         reservation = self.reservations.of(handle)
         if reservation is None or reservation.session != session:
             return False
@@ -294,8 +303,8 @@ class ChunkManager:
         return True
 
     def end_session(self, session: int, *, expired: bool) -> None:
-        """The session is over. What one that ``expired`` has written and not committed goes with
-        the next grant of each chunk."""
+        """Drop the reservations of an ended session. If it has ``expired``, the next grant of each
+        chunk discards its uncommitted writes."""
         if expired:
             self.grants.forget_session(session)
         self.reservations.end(session)
@@ -303,19 +312,20 @@ class ChunkManager:
     # --- commits -----------------------------------------------------------------------------
 
     def check_commit(self, session: int, request: Commit) -> None:
-        """LAYOUT_CHANGED unless the chunks that a Commit adds are those that the session has
-        reserved, written at their version.
+        """Raise LAYOUT_CHANGED unless each chunk that a Commit adds is reserved by the session and
+        was written at the granted version.
 
-        All replicas that count from then on have taken that version. In a chunk that was written
-        only at an older one bytes may be missing: perhaps it was created again on other
-        servers, because those of the older grant had lost it.
+        All valid replicas have accepted that version. A chunk that was written only at an older
+        version may lack data: it may have been recreated on other servers, because the servers of
+        the older grant had lost it.
         """
         for chunk in request.chunks:
             if self._state.chunk(chunk.handle) is None:
                 self._check_reserved(session, request.inode, chunk)
 
     def _check_reserved(self, session: int, inode: int, chunk: NewChunk) -> None:
-        """A new chunk that is not reserved may be deleted at any moment."""
+        """Check the reservation of a new chunk. Without one, the chunk may be deleted at any
+        moment."""
         name = f"inode {inode}: chunk {chunk.handle:016x}"
         reservation = self.reservations.of(chunk.handle)
         if reservation is None or (session, inode, chunk.index) != (
@@ -332,11 +342,11 @@ class ChunkManager:
                 Code.LAYOUT_CHANGED,
                 f"{name} was written at version {chunk.version:x}, and granted anew at {version:x}",
             )
-        if 0 < reservation.version < chunk.version:  # no replica would ever count
+        if 0 < reservation.version < chunk.version:  # no replica would ever be valid
             raise TideError(Code.INVALID, f"{name} was not granted at version {chunk.version:x}")
 
     def _granted_version(self, reservation: Reservation) -> int:
-        """The version at which a reserved chunk is written now, as far as is known."""
+        """The latest known version at which a reserved chunk is written."""
         if reservation.version:
             return reservation.version
         held = (
@@ -347,7 +357,7 @@ class ChunkManager:
         return max(held, default=0)
 
     def committed(self, chunk: NewChunk) -> None:
-        """The chunk was written, and is part of its file."""
+        """Record that a written chunk has become part of its file."""
         reservation = self.reservations.of(chunk.handle)
         if reservation is not None:
             written = reservation.servers or [server.server for server in self.servers.up()]
@@ -359,7 +369,7 @@ class ChunkManager:
         self.servers.changed.add(chunk.handle)
 
     def published(self, inode: int) -> None:
-        """The file has other chunks now: reservations in their places are void."""
+        """Drop the reservations for the chunk indexes that a Publish has filled."""
         for index, there in self._state.tables.chunks.of_file(inode):
             self.servers.changed.add(there)
             for handle in self.reservations.drop_at(inode, index):
@@ -368,7 +378,7 @@ class ChunkManager:
     # --- deletion ----------------------------------------------------------------------------
 
     def delete(self, handles: Iterable[int]) -> None:
-        """Delete chunks that belong to no file any more."""
+        """Delete chunks that no longer belong to a file."""
         gone = list(handles)
         for handle in gone:
             self.grants.dropped(handle)

@@ -1,4 +1,4 @@
-"""Has chunkservers delete garbage. ``garbage_collection.py`` decides what that is."""
+"""Runs garbage collection. ``garbage_collection.py`` decides which replicas are garbage."""
 
 import logging
 from collections.abc import Callable, Collection
@@ -15,13 +15,13 @@ from .garbage_collection import ChunkView, Garbage, GarbageCollector
 from .handle_sets import HandleSet
 
 CHUNKS_PER_SLICE = 100
-"""After so many, other tasks get their turn."""
+"""The number of chunks to process before yielding to other tasks."""
 
 log = logging.getLogger(__name__)
 
 
 class Collecting:
-    """Looks at chunks that may have garbage replicas, until they have none."""
+    """Examines chunks that may have garbage replicas, until they have none."""
 
     def __init__(
         self,
@@ -33,8 +33,9 @@ class Collecting:
         grace_ns: int,
         pause_ns: int,
     ) -> None:
-        """``reservations_known``: whether all sessions have said which chunks they have reserved.
-        ``pause_ns``: how often to look again at what is no garbage yet."""
+        """``reservations_known`` returns whether all sessions have reported their reserved chunks.
+        ``pause_ns`` is the interval at which replicas that are not yet garbage are examined
+        again."""
         self._state = state
         self._driver = driver
         self._chunks = chunks
@@ -44,22 +45,22 @@ class Collecting:
         self._pause_ns = pause_ns
         self._suspects = HandleSet()
         self._later = HandleSet()
-        """Suspects that were looked at, and may become garbage."""
+        """Examined chunks whose replicas may become garbage later."""
         self._later_ns = 0
         self.held = HandleSet()
-        """Chunks that no file has, and that are kept until a recovery is accepted."""
+        """Chunks without a file, retained until a recovery is accepted."""
 
     def suspect(self, handle: int) -> None:
-        """Look at this chunk."""
+        """Queue a chunk for examination."""
         self._suspects.add(handle)
 
     def suspect_all(self, handles: HandleSet) -> None:
-        """Look at these chunks."""
+        """Queue several chunks for examination."""
         self._suspects.update(handles)
 
     async def collect(self) -> bool:
-        """Delete replicas that belong to nothing; whether there were any. Of surplus copies of a
-        chunk one goes at a time, so there may be more."""
+        """Delete garbage replicas, and return whether there were any. Each call deletes at most one
+        surplus replica of a chunk, so more may remain."""
         if not self._reservations_known():
             return False
         if self._clock.now_ns() >= self._later_ns:
@@ -110,19 +111,21 @@ class Collecting:
         return bool(garbage)
 
     def _may_become_garbage(self, handle: int, chunk: ChunkRecord | None, copies: int) -> bool:
-        """Whether it matters to look again though nothing changes. ``copies`` are on servers that
-        are up; with no more than are wanted, none of them is garbage."""
+        """Whether the chunk must be examined again even if nothing changes. ``copies`` is the
+        number of its replicas on servers that are up; none is garbage unless they exceed the
+        replica count."""
         if chunk is None:
             return copies > 0 and handle not in self._chunks.reservations
         return copies > self._state.copies_in(chunk.volume)
 
     def _in_use(self, handle: int) -> Collection[int]:
-        """Servers whose copy must stay: a grant names it, or a grant or a copy is being made."""
+        """The servers whose replica must stay, because a grant names it, or because a grant or a
+        copy is in progress."""
         grants = self._chunks.grants
         grant = grants.known(handle)
         if grant is not None and len(grant.servers) <= grants.wanted(handle):
             return grant.servers
-        grants.forget(handle)  # fewer copies are wanted by now: the next grant names no more
+        grants.forget(handle)  # the replica count was lowered: the next grant names fewer servers
         if grants.is_busy(handle):
             return [holder.server for holder in self._chunks.servers.holders(handle)]
         return ()

@@ -1,4 +1,4 @@
-"""The connections on which the leader asks chunkservers for something."""
+"""The connections on which the leader sends requests to chunkservers."""
 
 from collections.abc import Sequence
 from typing import Any, TypeVar
@@ -20,27 +20,27 @@ class ChunkserverConnections:
         self._peers: dict[int, Peer] = {}
 
     def set(self, server: int, peer: Peer) -> Peer | None:
-        """Use this connection from now on; the one before, if there was another."""
+        """Use this connection for the server. Return the connection that it replaces, if any."""
         before = self._peers.get(server)
         self._peers[server] = peer
         return before if before is not peer else None
 
     def drop(self, server: int, peer: Peer) -> bool:
-        """This connection is closed; whether it was still in use."""
+        """Remove a closed connection. Return whether it was still in use."""
         if self._peers.get(server) is not peer:
             return False
         del self._peers[server]
         return True
 
     def servers(self) -> list[int]:
-        """All that are up."""
+        """The ids of all connected chunkservers."""
         return list(self._peers)
 
     def get(self, server: int) -> Peer | None:
         return self._peers.get(server)
 
     async def call(self, server: int, request: Request[R], timeout_ms: int) -> R:
-        """The reply; DISCONNECTED when the server is not up."""
+        """Send a request and return the reply. Raises DISCONNECTED if the server is down."""
         peer = self._peers.get(server)
         if peer is None:
             name = server_name(ServerId(server))
@@ -50,7 +50,7 @@ class ChunkserverConnections:
     async def call_all(
         self, servers: Sequence[int], request: Request[Any], timeout_ms: int
     ) -> dict[int, Message | TideError]:
-        """Ask all of them at the same time; the outcome of each."""
+        """Send a request to several servers concurrently. Return the reply or error of each."""
         outcomes: dict[int, Message | TideError] = {}
 
         async def one(server: int) -> None:

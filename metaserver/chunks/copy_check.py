@@ -1,7 +1,7 @@
-"""CheckCopies: which chunks have other replicas than they should. Nothing is changed.
+"""Answers CheckCopies, a read-only check for chunks with missing or surplus replicas.
 
-The answer is what the leader knows at this moment. While chunks are written, copied and deleted
-some always are on their way, so whoever asks has to ask again.
+The reply reflects what the leader knows at this moment. Writes, copies and deletions in progress
+cause transient findings, so the caller must repeat the request to confirm a finding.
 """
 
 from ...fs.errors import Code, TideError
@@ -14,14 +14,14 @@ from .handle_sets import HandleSet
 from .newer_replicas import rewritten_files
 
 CHUNKS_AT_ONCE = 500
-"""Some 5 ms."""
+"""Checking this many chunks takes about 5 ms."""
 
 
 def check_copies(state: State, chunks: ChunkManager, request: CheckCopies) -> CopiesChecked:
-    """See the request."""
+    """Answer a ``CheckCopies``."""
     if not chunks.settled:
         raise TideError(
-            Code.BUSY, "the chunkservers still tell the new leader what they have", delay_ms=500
+            Code.BUSY, "the chunkservers are still reporting to the new leader", delay_ms=500
         )
     if request.handles:
         asked = request.handles[:CHUNKS_AT_ONCE]
@@ -43,7 +43,7 @@ def check_copies(state: State, chunks: ChunkManager, request: CheckCopies) -> Co
 def _without_file(
     chunks: ChunkManager, first: int, last: int, records: list[tuple[int, ChunkRecord]]
 ) -> HandleSet:
-    """Chunks with these handles that servers have, and that are not in the ``records``."""
+    """The handles from ``first`` to ``last`` that have replicas but are not in ``records``."""
     known = HandleSet(handle for handle, _ in records)
     found = HandleSet()
     for server in chunks.servers.up():
@@ -54,7 +54,7 @@ def _without_file(
 def _look(
     state: State, chunks: ChunkManager, handle: int, chunk: ChunkRecord | None
 ) -> CopiesFound | None:
-    """None: the chunk has the replicas that it should have."""
+    """The finding for one chunk, or None if its replicas are as they should be."""
     servers = chunks.servers
     up = [holder.server for holder in servers.holders(handle) if holder.connected]
     if chunk is None:

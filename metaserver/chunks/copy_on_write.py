@@ -1,8 +1,8 @@
-"""Copy-on-write of chunks that a snapshot has (GFS section 3.4).
+"""Copy-on-write of chunks that belong to a snapshot (GFS section 3.4).
 
-Before a client may write such a chunk, each server that has it makes a copy on its own disk, under
-a new handle, and the file gets the copy. Old layouts cannot write the chunk any more: see the write
-floor of chunkservers.
+Before a client may write such a chunk, each server with a replica clones it locally under a new
+handle, and the clone replaces the chunk in the file. The chunkservers' write floor prevents writes
+to the original through old layouts.
 """
 
 import logging
@@ -25,13 +25,14 @@ from .reservations import Reservations
 from .write_grants import Grant, Grants
 
 LEADER = -1
-"""The session of chunks that the leader itself reserves: so they are no garbage."""
+"""The pseudo-session under which the leader reserves chunks, to protect them from garbage
+collection."""
 
 log = logging.getLogger(__name__)
 
 
 class WriteCopies:
-    """Those of one leader."""
+    """Performs copy-on-write for one leader."""
 
     def __init__(
         self,
@@ -54,14 +55,14 @@ class WriteCopies:
         self._grants = grants
 
     async def make(self, handle: int) -> Grant:
-        """Give the file a copy of its chunk, which is locked; the grant to write the copy.
+        """Replace a locked chunk in its file with a clone, and return the grant to write the clone.
 
-        LAYOUT_CHANGED when the file does not have the chunk any more, UNAVAILABLE when too few
-        servers can copy it, NO_SPACE.
+        Raises LAYOUT_CHANGED if the chunk has left the file, UNAVAILABLE if too few servers can
+        clone it, or NO_SPACE.
         """
         chunk = self._state.chunk(handle)
         if chunk is None:
-            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
         version, sources = await self._fence(handle, chunk)
         copy, copy_version = self._handles.take(), self._versions.next()
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
@@ -75,13 +76,13 @@ class WriteCopies:
         for server in made:
             self._servers.holds(server, copy, Replica(copy_version, clean=True))
         self._servers.changed.add(copy)
-        log.info("%s is in a snapshot: its file goes on with %s", name_of(handle), name_of(copy))
+        log.info("%s is in a snapshot: its file now uses %s", name_of(handle), name_of(copy))
         turn = copy % len(made)
         return self._grants.given(copy, Grant(copy_version, tuple(made[turn:] + made[:turn])))
 
     async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
-        """Have the good replicas take a new version, so that others are outdated that may have
-        got a late write; the version, and who has it."""
+        """Give the good replicas a new version, so that other replicas, which may have received a
+        late write, become stale. Return the version and the servers that have it."""
         version, sources = await self._grants.fence(handle, chunk.version)
         if chunk.in_doubt:
             newer = self._versions.next()
@@ -94,10 +95,10 @@ class WriteCopies:
         return version, sources
 
     def _length(self, handle: int) -> int:
-        """The bytes that the file has in the chunk. Others were truncated, or never committed."""
+        """The length of the file's data in the chunk. Later bytes are truncated or uncommitted."""
         chunk = self._state.chunk(handle)
         if chunk is None:
-            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
         size = self._state.attributes(chunk.inode).size - chunk.index * CHUNK_BYTES
         return max(0, min(size, CHUNK_BYTES if chunk.cut == NO_CUT else chunk.cut))
 
@@ -106,7 +107,7 @@ class WriteCopies:
         return [server.place for server in found if server is not None]
 
     async def _clone(self, request: CloneChunk, servers: list[int]) -> list[int]:
-        """The servers that have the copy, all with the same bytes."""
+        """Clone the chunk. Return the servers that have the clone, all with identical contents."""
         outcomes = await self._connections.call_all(servers, request, COPY_TIMEOUT_MS)
         made = {
             server: outcome.digest

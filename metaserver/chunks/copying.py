@@ -1,4 +1,4 @@
-"""Makes new copies of chunks that have too few, a few at a time."""
+"""Re-replicates under-replicated chunks, a few at a time."""
 
 import logging
 
@@ -16,16 +16,16 @@ from .write_grants import candidate_of
 COPIES_AT_ONCE = 4
 COPIES_AT_ONCE_PER_SERVER = 2
 RETRY_DAMAGED_MS = 60_000
-"""When to try again to copy a chunk of which no whole copy is up: each time it is read as a
-whole."""
+"""The retry delay for a chunk without an available intact replica: each attempt reads the whole
+chunk."""
 TRIED_PER_SLICE = 100
-"""After so many, other tasks get their turn."""
+"""The number of chunks to try before yielding to other tasks."""
 
 log = logging.getLogger(__name__)
 
 
 class Copying:
-    """Copies what is in ``lacking``, in its order."""
+    """Copies the chunks in ``lacking``, the most urgent first."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Copying:
         randomness: Randomness,
         repair_after_ns: int,
     ) -> None:
-        """``repair_after_ns``: so long a server that is down is expected back."""
+        """``repair_after_ns``: how long a server that is down is expected to return."""
         self.lacking = LackingChunks()
         self._state = state
         self._chunks = chunks
@@ -45,25 +45,25 @@ class Copying:
         self._repair_after_ns = repair_after_ns
         self._copying: set[int] = set()
         self._copies_to: dict[int, int] = {}
-        """How many copies are on their way to each server."""
+        """The number of copies in progress, by target server."""
         self._failed: dict[int, int] = {}
-        """Chunks whose copy could not be made, and when to try again."""
+        """The time of the next attempt for each chunk whose copy has failed."""
         self._situation: object = None
         self._work = trio.Event()
         self._copies: trio.Nursery
 
     @property
     def is_copying(self) -> bool:
-        """Whether copies are being made."""
+        """Whether a copy is in progress."""
         return bool(self._copying)
 
     @property
     def is_busy(self) -> bool:
-        """Whether there is something to copy, now or soon."""
+        """Whether a copy is in progress or a chunk is under-replicated."""
         return bool(self.lacking or self._copying)
 
     async def run(self) -> None:
-        """For ever."""
+        """Start copies whenever there is work, until cancelled."""
         async with trio.open_nursery() as self._copies:
             while True:
                 await self._work.wait()
@@ -71,9 +71,9 @@ class Copying:
                 await self._begin_copies()
 
     def look_again(self) -> None:
-        """Begin copies that have become possible. Call it now and then."""
+        """Start the copies that have become possible. Call this periodically."""
         if self._clock.now_ns() - self._began_ns < self._repair_after_ns:
-            return  # servers that are only late would be copied for nothing
+            return  # the replicas of servers that are only late need no replacement
         situation = (
             [
                 (server.server, server.connected, server.is_listing, self._is_expected_back(server))
@@ -92,13 +92,13 @@ class Copying:
         self._work.set()
 
     async def _begin_copies(self) -> None:
-        """Begin as many as may be under way."""
+        """Start copies up to the concurrency limits."""
         tried = 0
         while handle := self.lacking.next(len(self._chunks.servers.up())):
             need = self._due(handle)
             orders = self._orders_for(need) if need is not None else []
             if need is not None and not orders and self._copies_to:
-                return  # there may be a place for it when another copy is finished
+                return  # a target may become free when another copy finishes
             self.lacking.tried(handle)
             for order in orders:
                 self._begin_copy(order)
@@ -117,7 +117,7 @@ class Copying:
         )
 
     def _due(self, handle: int) -> UnderReplicated | None:
-        """What a chunk lacks even when all servers come back that are expected to."""
+        """The replicas that a chunk lacks even if all expected servers return."""
         chunk = self._state.chunk(handle)
         if chunk is None or handle in self._copying:
             return None
@@ -153,7 +153,7 @@ class Copying:
         self._work.set()
 
     async def _copy_exclusively(self, order: CopyOrder) -> bool:
-        """Whether the copy was made."""
+        """Copy a locked chunk. Return whether the copy succeeded."""
         grants, handle = self._chunks.grants, order.handle
         chunk = self._state.chunk(handle)
         if chunk is None:
@@ -168,10 +168,10 @@ class Copying:
         return True
 
     def _is_target_unchanged(self, order: CopyOrder) -> bool:
-        """Whether the target has, or has not, a copy as when the order was given.
+        """Whether the target has a replica exactly if it had one when the copy was ordered.
 
-        A useless copy stays until the new one is complete: the source may turn out to be damaged,
-        and then the useless one is the last that can be read.
+        An unusable replica stays until its replacement is complete: the source may turn out to be
+        damaged, and then the unusable replica is the last readable one.
         """
         server = self._chunks.servers.get(order.target)
         return server is not None and order.replace == (order.handle in server.replicas)

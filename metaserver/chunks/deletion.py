@@ -1,7 +1,7 @@
-"""Has chunkservers delete chunks.
+"""Sends chunk deletions to the chunkservers.
 
-The chunks of deleted files can be very many at a time, and each of them is on several servers. They
-are worked off in pieces, one in each turn of the event loop, so that nobody else has to wait long.
+Deleting files can free very many chunks at once, each on several servers. They are processed in
+batches, one per iteration of the event loop, so that other tasks are not delayed.
 """
 
 import logging
@@ -23,13 +23,13 @@ from .locations import Chunkservers
 VERSION_MAX = (1 << 63) - 1
 DELETE_TIMEOUT_MS = 10_000
 DELETED_AT_ONCE = 250
-"""In one message. Whoever gets it, or its answer, does nothing else meanwhile."""
+"""The number of chunks in one message. Processing a request or its reply blocks the receiver."""
 
 log = logging.getLogger(__name__)
 
 
 class Deletion:
-    """The deletions of one term. What is left when it ends is found by garbage collection."""
+    """The deletions of one term. Garbage collection finds those that are unfinished at its end."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Deletion:
         self._work = trio.Event()
 
     async def run(self) -> None:
-        """For ever: work off what ``delete`` was asked for."""
+        """Process the batches that ``delete`` has queued, until cancelled."""
         while True:
             await self._work.wait()
             self._work = trio.Event()
@@ -55,14 +55,15 @@ class Deletion:
                 await trio.lowlevel.checkpoint()
 
     def delete(self, handles: Iterable[int]) -> None:
-        """Delete chunks that belong to no file any more, a little later. On chunkservers that are
-        down garbage collection deletes them."""
+        """Queue the deletion of chunks that belong to no file. Replicas on chunkservers that are
+        down are left to garbage collection."""
         gone = list(handles)
         for start in range(0, len(gone), DELETED_AT_ONCE):
             self._add(partial(self._delete_everywhere, gone[start : start + DELETED_AT_ONCE]))
 
     def delete_on(self, server: int, chunks: list[tuple[int, int]]) -> None:
-        """Have a chunkserver delete (handle, version_max) at once, without waiting for it."""
+        """Send (handle, version_max) deletions to a chunkserver now, without waiting for the
+        reply."""
         for start in range(0, len(chunks), DELETED_AT_ONCE):
             some = chunks[start : start + DELETED_AT_ONCE]
             self._post(server, some, partial(self._deleted, server, some))
@@ -75,15 +76,14 @@ class Deletion:
         self._servers.changed.update(HandleSet(gone))
         for server, held in self._servers.held_by_each(gone).items():
             chunks = [(handle, VERSION_MAX) for handle in held]
-            # These handles never come back, so the answer can wait for its turn as well.
+            # These handles are never reused, so processing the reply can be queued as well.
             drop = partial(self._servers.drops_all, server, held)
             self._post(server, chunks, partial(self._add, drop))
 
     def _post(
         self, server: int, chunks: list[tuple[int, int]], deleted: Callable[[], None]
     ) -> None:
-        """Nothing is sent unless it is sure that nobody else leads. Garbage collection finds what
-        is left."""
+        """Send a deletion only while the leader lease holds. Garbage collection finds the rest."""
         peer = self._connections.get(server)
         if peer is None or not self._driver.has_lease(self._term):
             return

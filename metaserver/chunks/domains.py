@@ -1,7 +1,7 @@
-"""Failure domains: which copies of a chunk would be lost together. Pure.
+"""Failure domains: which replicas of a chunk can be lost together. Pure.
 
-Servers with the same value of one label, by default ``rack``, are in one domain. A server without
-that label shares its domain with nobody, as far as is known. After domains, hosts are kept apart.
+Servers with the same value of one label, by default ``rack``, form a domain. A server without that
+label counts as a domain of its own. Replicas are spread across domains first, then across hosts.
 """
 
 from collections.abc import Iterable
@@ -9,21 +9,21 @@ from typing import NamedTuple
 
 
 class Site(NamedTuple):
-    """Where a copy is, or may go. An empty domain is not known."""
+    """The domain and host of a replica or a candidate server. An empty domain is unknown."""
 
     domain: str
     host: str
 
 
 class Spread(NamedTuple):
-    """How well copies are separated: more is better, domains count first."""
+    """How well replicas are separated. Greater is better, and domains are compared first."""
 
     domains: int
     hosts: int
 
 
 def spread_of(sites: Iterable[Site]) -> Spread:
-    """How many domains and hosts these copies are in."""
+    """Count the distinct domains and hosts of these sites."""
     all_sites = list(sites)
     known = {site.domain for site in all_sites if site.domain}
     unknown = sum(not site.domain for site in all_sites)

@@ -1,12 +1,13 @@
-"""Decides which of two chunkserver processes with one id is registered.
+"""Decides which of two chunkserver processes with the same id is registered.
 
-A registered process keeps its id while its connection lives. A machine that lost power closes no
-connection, so a second process is a *duplicate* only if the first is still heard from afterwards.
+A registered process keeps its id while its connection is open. A machine that lost power closes no
+connection, so a second process is a *duplicate* only if the first sends heartbeats afterwards.
 Until then the second may be a restart: it is accepted when the old connection has timed out.
 
-A duplicate must not inherit the id when the real server restarts, so it stays refused for the
-*hold time* after the real server went down. A new leader knows no duplicates and may hear the wrong
-process first; the process at the previously recorded place can take the id back for the hold time.
+A duplicate must not inherit the id when the real server restarts, so it stays refused for the *hold
+time* after the real server went down. A new leader knows no duplicates and may register the wrong
+process first; the process at the previously recorded address can reclaim the id during the hold
+time.
 """
 
 import logging
@@ -19,7 +20,7 @@ from .locations import Chunkserver
 
 REFUSALS_MAX = 100
 FORGET_AFTER_NS = 10 * 10**9
-"""A refused process retries at least every few seconds; after this silence it has been stopped."""
+"""A refused process retries every few seconds; after this silence it is considered stopped."""
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +41,8 @@ class Duplicates:
         self._hold_ns = hold_ns
         self._refusals: list[_Refusal] = []
         self._displaced: dict[int, tuple[ServerPlace, int]] = {}
-        """By server: its previous place, and until when a process at that place has priority."""
+        """By server: its previous address, and until when a process at that address has
+        priority."""
 
     def admit(
         self,
@@ -50,8 +52,8 @@ class Duplicates:
         recorded: ServerPlace | None,
         now_ns: int,
     ) -> None:
-        """IN_USE if this process must not register. ``known``: the server with its id in this
-        term. ``recorded``: the place of that id in the state."""
+        """Raise IN_USE if this process must not register. ``known`` is the server with the same id
+        in this term, and ``recorded`` is the address of that id in the state."""
         self._forget_stopped(now_ns)
         previous, until_ns = self._displaced.get(place.server, (None, 0))
         if place == previous and now_ns < until_ns:
@@ -88,11 +90,11 @@ class Duplicates:
         self._refusals = [one for one in self._refusals if now_ns - one.last_ns < FORGET_AFTER_NS]
 
     def found(self, now_ns: int) -> Iterator[ServerPlace]:
-        """The places of the duplicates that still try to register."""
+        """The addresses of the duplicates that still try to register."""
         self._forget_stopped(now_ns)
         return (one.place for one in self._refusals if one.is_duplicate)
 
 
 def where(place: ServerPlace) -> str:
-    """``on alpha at tcp:10.0.0.1:7001``."""
+    """Format an address for a message: ``on alpha at tcp:10.0.0.1:7001``."""
     return f"{f'on {place.host} ' if place.host else ''}at {', '.join(place.addresses)}"

@@ -1,9 +1,9 @@
-"""Which replicas are garbage: chunks that no file has, and copies of no use (GFS section 4.4).
+"""Decides which replicas are garbage: unreferenced, unusable or surplus (GFS section 4.4).
 
-The chunks of a deleted file are deleted at once (``chunk_manager.py``). This finds what was left,
-and ``maintenance.py`` has it deleted.
+The chunks of a deleted file are deleted immediately (``chunk_manager.py``). This module finds the
+leftovers, and ``collecting.py`` has them deleted.
 
-Pure: it is given what is known, and returns what to delete.
+Pure: the functions take the leader's knowledge and return what to delete.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .locations import Chunkserver, Chunkservers
 
 
 class ChunkView(NamedTuple):
-    """What the leader knows of chunks, as far as it matters here."""
+    """The part of the leader's knowledge that garbage collection needs."""
 
     servers: Chunkservers
     chunk: Callable[[int], ChunkRecord | None]
@@ -25,18 +25,18 @@ class ChunkView(NamedTuple):
     granted: Callable[[int], Collection[int]]
     """The servers on which a chunk may be written at the moment."""
     wanted: Callable[[ChunkRecord], int]
-    """How many copies a chunk should have."""
+    """The replica count of a chunk."""
 
 
 class Garbage(NamedTuple):
-    """A replica that may be deleted, if its version is no higher by then."""
+    """A replica that may be deleted unless its version has risen above ``version_max``."""
 
     handle: int
     version_max: int
 
 
 class GarbageCollector:
-    """Remembers since when a replica belongs to no chunk: it is deleted after a grace period."""
+    """Tracks how long each replica has been unreferenced, to delete it after a grace period."""
 
     def __init__(self, grace_ns: int) -> None:
         self._grace_ns = grace_ns
@@ -64,15 +64,15 @@ class GarbageCollector:
         return found
 
     def deleted(self, server: int, handle: int) -> None:
-        """The replica is deleted."""
+        """Forget a replica that is being deleted."""
         self._unknown_since_ns.pop((server, handle), None)
 
 
 def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: ChunkView) -> bool:
-    """Whether there are enough copies without this one.
+    """Whether the chunk has enough replicas without the replica on ``server``.
 
-    Then a copy that is stale, damaged or unclean is deleted; before, re-replication decides about
-    it. Of surplus good copies one is deleted at a time: ``most_superfluous``.
+    A stale, damaged or unclean replica is deleted only then; until then re-replication decides
+    about it. Surplus good replicas are deleted one at a time, as chosen by ``most_superfluous``.
     """
     good, wanted = view.servers.whole(handle, record.version), view.wanted(record)
     if server not in good:
@@ -85,8 +85,8 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
 
 
 def most_superfluous(holders: Sequence[Chunkserver], idle: Sequence[Chunkserver]) -> Chunkserver:
-    """Which of the ``idle`` holders should lose its copy: one that is to be emptied; else the one
-    without which the others are farthest apart; else the fullest."""
+    """Choose the ``idle`` holder that should lose its replica: a draining server, otherwise the
+    server whose removal leaves the best spread, otherwise the fullest."""
 
     def rank(holder: Chunkserver) -> tuple[bool, Spread, float, int]:
         others = [other.site for other in holders if other is not holder]

@@ -1,8 +1,8 @@
-"""Sets of chunk handles that take a few bits for each. Pure.
+"""Compact sets of chunk handles, with a few bits per handle. Pure.
 
-Handles are given out in order, so the chunks of one server or with one problem are near each other.
+Handles are allocated sequentially, so the chunks of one server, or with one problem, are clustered.
 A set has one bit for each possible handle of a page, as in a roaring bitmap (Chambi et al. 2016).
-Whole sets are joined and compared page by page: a million handles take about a millisecond.
+Unions and differences work page by page: a million handles take about a millisecond.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,7 +18,7 @@ class HandleSet:
     __slots__ = ("_count", "_pages")
 
     def __init__(self, handles: Iterable[int] = ()) -> None:
-        """Quick if the handles are in order, or nearly so."""
+        """Construction is fastest if the handles are sorted, or nearly so."""
         self._pages: dict[int, int] = {}
         page, bits = 0, 0
         for handle in handles:
@@ -36,7 +36,7 @@ class HandleSet:
         return self._pages.get(handle >> _PAGE_BITS, 0) >> (handle & _IN_PAGE) & 1 == 1
 
     def __iter__(self) -> Iterator[int]:
-        """The set must not change meanwhile."""
+        """The set must not change during the iteration."""
         for page, bits in self._pages.items():
             yield from _handles_in(page, bits)
 
@@ -80,10 +80,10 @@ class HandleSet:
         return found
 
     def between(self, first: int, last: int) -> "HandleSet":
-        """Its handles from ``first`` to ``last``."""
+        """The subset from ``first`` to ``last``, inclusive."""
         found = HandleSet()
         pages = range(first >> _PAGE_BITS, (last >> _PAGE_BITS) + 1)
-        # The last handles of all are a long range with few pages.
+        # The range that ends at the highest possible handle is long but has few pages.
         there = self._pages if len(self._pages) < len(pages) else pages
         for page in there:
             bits = self._pages.get(page, 0) if page in pages else 0
@@ -97,22 +97,22 @@ class HandleSet:
         return found
 
     def copy(self) -> "HandleSet":
-        """A set of its own with the same handles."""
+        """Return an independent copy."""
         return self - HandleSet()
 
     def first(self) -> int:
-        """Some handle, 0: there is none."""
+        """An arbitrary handle, or 0 if the set is empty."""
         for page, bits in self._pages.items():
             return next(_handles_in(page, bits))
         return 0
 
     def lowest(self, most: int) -> list[int]:
-        """Up to ``most`` handles, in order."""
+        """The lowest ``most`` handles, in ascending order."""
         in_order = (_handles_in(page, self._pages[page]) for page in sorted(self._pages))
         return list(islice(chain.from_iterable(in_order), most))
 
     def take(self, most: int) -> list[int]:
-        """Remove up to ``most`` handles; which these are."""
+        """Remove up to ``most`` handles and return them."""
         taken: list[int] = []
         while self._pages and len(taken) < most:
             page, bits = next(iter(self._pages.items()))
@@ -120,7 +120,7 @@ class HandleSet:
                 if len(taken) == most:
                     break
                 taken.append(handle)
-                bits &= bits - 1  # without the lowest
+                bits &= bits - 1  # clear the lowest bit
             self._put(page, bits)
         self._count -= len(taken)
         return taken
@@ -141,7 +141,7 @@ class HandleSet:
 
 
 def _handles_in(page: int, bits: int) -> Iterator[int]:
-    """By handle."""
+    """The handles of one page, in ascending order."""
     first = page << _PAGE_BITS
     while bits:
         lowest = bits & -bits

@@ -1,4 +1,4 @@
-"""Chunk handles and versions that no other leader ever uses."""
+"""Allocates chunk handles and versions that are unique across all leaders."""
 
 from collections.abc import Callable
 
@@ -7,10 +7,11 @@ from ...fs.ids import ChunkHandle, ChunkVersion, version_of
 
 
 class HandleAllocator:
-    """Handles from ranges that the log reserved for this leader."""
+    """Allocates handles from ranges that log entries have reserved for this leader."""
 
     def __init__(self, ask: Callable[[], None], low: int) -> None:
-        """``ask`` is called once whenever ``low`` handles or fewer are left."""
+        """``ask`` is called once to request another range whenever ``low`` or fewer handles
+        remain."""
         self._ask = ask
         self._low = low
         self._next = self._end = 0
@@ -18,16 +19,17 @@ class HandleAllocator:
         self._asked = False
 
     def add(self, first: int, count: int) -> None:
-        """Another range was reserved."""
+        """Add a newly reserved range."""
         self._asked = False
         self._later.append((first, first + count))
 
     def failed(self) -> None:
-        """The reservation failed: ask again at the next handle."""
+        """Record a failed reservation, so that the next allocation requests a range again."""
         self._asked = False
 
     def take(self) -> ChunkHandle:
-        """A handle that was never used. UNAVAILABLE while the log is slow to reserve more."""
+        """Allocate an unused handle. Raises UNAVAILABLE while the next range is not yet
+        reserved."""
         if self._next == self._end and self._later:
             self._next, self._end = self._later.pop(0)
         left = self._end - self._next + sum(end - first for first, end in self._later)
@@ -41,13 +43,13 @@ class HandleAllocator:
 
 
 class VersionCounter:
-    """Chunk versions of one term."""
+    """Allocates the chunk versions of one term."""
 
     def __init__(self, term: int) -> None:
         self._term = term
         self._counter = 0
 
     def next(self) -> ChunkVersion:
-        """A version that is higher than all earlier ones, of this term and of terms before."""
+        """Allocate a version above all versions of this term and of earlier terms."""
         self._counter += 1
         return version_of(self._term, self._counter)

@@ -1,6 +1,6 @@
-"""The chunks that have too few copies, and which of them to copy next. Pure.
+"""The queue of under-replicated chunks. Pure.
 
-Those with the fewest copies come first (GFS section 4.3).
+The chunks with the fewest replicas are copied first (GFS section 4.3).
 """
 
 from .ranked_chunks import RankedChunks
@@ -8,30 +8,31 @@ from .rereplication import UnderReplicated
 
 
 class LackingChunks:
-    """Under-replicated chunks, by the number of good copies that are up."""
+    """Under-replicated chunks, ranked by their number of good replicas on servers that are up."""
 
     def __init__(self) -> None:
         self._chunks = RankedChunks()
         self.nowhere: dict[int, int] = {}
-        """Chunks without any copy, up or down, good or bad; each with its inode."""
+        """The inode of each chunk that has no replica at all, in any condition or on any server."""
         self.nowhere_changes = 0
         self.tried = self._chunks.tried
-        """Copies of a chunk are being made, or cannot be made."""
+        """Skip a chunk because it is being copied or cannot be copied."""
         self.try_again = self._chunks.try_again
-        """Making a copy has failed."""
+        """Requeue a chunk whose copy has failed."""
         self.try_all_again = self._chunks.try_all_again
-        """There may be other servers to copy to, or less to wait for."""
+        """Requeue all chunks, because new targets may exist or a wait for a server may have
+        ended."""
 
     def __len__(self) -> int:
         return len(self._chunks)
 
     @property
     def without_any(self) -> int:
-        """How many have no good copy that is up."""
+        """The number of chunks without a good replica on a server that is up."""
         return self._chunks.count(0)
 
     def put(self, need: UnderReplicated, inode: int) -> None:
-        """The chunk has too few copies."""
+        """Add or update an under-replicated chunk."""
         self.discard(need.handle)
         self._chunks.put(need.handle, need.copies)
         if not (need.copies or need.useless or need.holders):
@@ -39,12 +40,12 @@ class LackingChunks:
             self.nowhere_changes += 1
 
     def discard(self, handle: int) -> None:
-        """The chunk has enough copies, or is gone."""
+        """Remove a chunk that has enough replicas or is deleted."""
         self._chunks.discard(handle)
         if self.nowhere.pop(handle, None) is not None:
             self.nowhere_changes += 1
 
     def next(self, servers: int) -> int:
-        """The chunk to try next, 0: none. ``servers``: so many are up. A chunk that has a good copy
-        on each of them cannot get another one."""
+        """The chunk to try next, or 0. ``servers`` is the number of servers that are up: a chunk
+        with a good replica on each of them is skipped."""
         return self._chunks.next(range(1, servers))

@@ -1,4 +1,4 @@
-"""Whether servers have the last copy of anything."""
+"""Finds the files whose last available replica is on given servers."""
 
 from collections.abc import Iterable, Iterator
 
@@ -8,12 +8,12 @@ from ..state.machine import State
 from .locations import Chunkservers
 
 CHUNKS_PER_SLICE = 500
-"""After so many, other tasks get their turn."""
+"""The number of chunks to process before yielding to other tasks."""
 
 
 async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[int]) -> list[int]:
-    """The inodes of files with chunks that no other server has which is up. A server that has not
-    reported to this leader may have anything."""
+    """The inodes of files with a chunk that is available on no server outside ``leaving``. A server
+    that has not reported to this leader may hold any chunk."""
     gone = set(leaving)
     found: set[int] = set()
     for count, handle in enumerate(_suspects(state, servers, gone)):
@@ -28,7 +28,7 @@ async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[i
 
 
 def _suspects(state: State, servers: Chunkservers, gone: set[int]) -> Iterator[int]:
-    """The chunks that these servers have, or may have. What is added meanwhile is not on them."""
+    """The chunks that these servers hold or may hold. Chunks added meanwhile are not on them."""
     known = [servers.get(number) for number in gone]
     if all(server is not None and server.reported for server in known):
         for server in known:

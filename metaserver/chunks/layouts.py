@@ -1,4 +1,4 @@
-"""GetLayout: where chunks are, and for writers a grant of each; ReportFailure."""
+"""Answers GetLayout, with replica locations and write grants, and ReportFailure."""
 
 import contextlib
 from collections.abc import Awaitable, Callable
@@ -26,18 +26,18 @@ from .reservations import Reservation
 from .write_grants import ATTEMPTS, Grant
 
 PREALLOCATED = Attributes(0, Kind.FILE, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
-"""Of a file that its client has created and not sent yet."""
+"""The attributes of a file that exists only in its client's write-back log so far."""
 
 
 class _Draft(NamedTuple):
-    """A layout as far as it is possible now, and the chunks that must be made ready first."""
+    """A partial layout, and the chunks that must be prepared before it is complete."""
 
     places: list[ChunkPlace]
     unready: list[int]
 
 
 class Layouts:
-    """Answers about places, from the state and the leader's tables."""
+    """Builds layouts from the state and the leader's tables."""
 
     def __init__(
         self,
@@ -47,8 +47,8 @@ class Layouts:
         check_alive: Callable[[int], None],
         frees_space: Callable[[], bool],
     ) -> None:
-        """``check_alive`` raises SESSION_EXPIRED when a session has ended. ``frees_space``: whether
-        deleted files are about to give room back."""
+        """``check_alive`` raises SESSION_EXPIRED if a session has ended. ``frees_space`` returns
+        whether deleted files are about to release space."""
         self._state = state
         self._chunks = chunks
         self._capabilities = capabilities
@@ -58,7 +58,7 @@ class Layouts:
     def get(
         self, request: GetLayout, session: int, *, write_only: bool = False
     ) -> Answer | Awaitable[Answer]:
-        """See the request. A file that its client has not sent yet has no chunk.
+        """Answer a ``GetLayout``. A file that its client has not sent yet has no chunks.
         ``write_only``: the client may not read the file."""
         if not 0 < request.count <= LAYOUT_CHUNKS_MAX:
             raise TideError(
@@ -77,7 +77,7 @@ class Layouts:
         return self._answer(request, draft, right)
 
     async def _get_slowly(self, request: GetLayout, session: int, right: Right) -> Answer:
-        """After chunkservers have reported, and grants have been made."""
+        """Answer after waiting for chunk reports and for new grants."""
         await self._chunks.wait_settled()
         if not request.write:
             return await self._read_slowly(request)
@@ -88,7 +88,7 @@ class Layouts:
                 return self._answer(request, draft, right)
             for handle in draft.unready:
                 await self._chunks.grants.obtain(handle)
-        raise TideError(Code.UNAVAILABLE, f"inode {request.inode} is changed again and again")
+        raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
     async def _read_slowly(self, request: GetLayout) -> Answer:
         draft = self._draft_to_read(request)
@@ -105,7 +105,7 @@ class Layouts:
             raise TideError(
                 Code.DEVICE_ERROR,
                 f"inode {request.inode}: chunk {draft.places[0].handle:016x} is on no chunkserver,"
-                " and all of them are up: its bytes are lost",
+                " and all of them are up: its data is lost",
             )
         return self._answer(request, draft, Right.READ)
 
@@ -113,8 +113,7 @@ class Layouts:
         return not place.replicas and self._chunks.grants.is_lost(place.handle)
 
     async def _cut(self, handle: int) -> None:
-        """Drop the bytes that were truncated. A chunk where that is not possible now is not
-        read."""
+        """Apply a pending truncation. If that fails, the chunk gets no replicas in the layout."""
         with contextlib.suppress(TideError):
             await self._chunks.grants.obtain(handle)
 
@@ -129,17 +128,17 @@ class Layouts:
         capabilities = self._capabilities.give(draft.places, right)
         return Answer(Layout(attributes, draft.places, capabilities))
 
-    # --- to read -----------------------------------------------------------------------------
+    # --- read layouts ------------------------------------------------------------------------
 
     def _draft_to_read(self, request: GetLayout) -> _Draft | None:
-        """None: a chunkserver that has what is missing may come back in a moment."""
+        """Return None if a chunk has no replica, but a chunkserver may still report one."""
         places: list[ChunkPlace] = []
         unready: list[int] = []
         size = attributes_of(self._state, request.inode).size
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
             if has_old_bytes or chunk.in_doubt:
-                # Bytes that are to go, or may still change, must not be read: a grant comes first.
+                # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.handle)
                 places.append(_place(chunk, chunk.version, []))
                 continue
@@ -153,11 +152,11 @@ class Layouts:
             places.append(_place(chunk, chunk.version, servers))
         return _Draft(places, unready)
 
-    # --- to write ----------------------------------------------------------------------------
+    # --- write layouts -----------------------------------------------------------------------
 
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
-        """None: as in ``_draft_to_read``."""
-        self._check_alive(session)  # nobody would free what it reserves after its end
+        """Return None if a grant must wait for the chunkservers' reports."""
+        self._check_alive(session)  # a reservation of an ended session would never be released
         is_preallocated = self._state.is_preallocated(request.inode)
         there = (
             []
@@ -188,8 +187,7 @@ class Layouts:
         return _Draft(places, ungranted)
 
     def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:
-        """The reservation of a missing chunk; a new one when there is none that can be
-        committed."""
+        """The reservation for a missing chunk. A new one replaces any that cannot be committed."""
         inode, reservations = request.inode, self._chunks.reservations
         found = reservations.at(session, inode, index)
         if self._state.is_preallocated(inode):
@@ -207,8 +205,9 @@ class Layouts:
         return reservations.reserve(session, inode, index, handle, volume)
 
     def _check_space(self, inode: int) -> None:
-        """Refuse a client that is over its quota before it sends bytes that it cannot commit. While
-        deleted files are about to give room back it may try: the Commit can wait for them."""
+        """Refuse a client that is over quota before it sends data that it cannot commit. While
+        deleted files are about to release space the client may proceed, because its Commit can wait
+        for them."""
         try:
             self._state.check_space(inode)
         except TideError:
@@ -216,7 +215,7 @@ class Layouts:
                 raise
 
     def _granted(self, reservation: Reservation) -> Grant | None:
-        """The grant of a reservation. A new chunk is placed at once."""
+        """The grant of a reservation, if available now. A new chunk is placed immediately."""
         grants = self._chunks.grants
         if reservation.servers or reservation.claimed:
             return grants.known(reservation.handle)
@@ -234,7 +233,7 @@ class Layouts:
     # --- failures ----------------------------------------------------------------------------
 
     def report_failure(self, request: ReportFailure, session: int, *, limited: bool) -> Answer:
-        """See the request. ``limited``: the access of the machine that sends it."""
+        """Answer a ``ReportFailure``. ``limited``: the sender has limited access."""
         handle, servers = request.handle, request.servers
         if servers or not self._chunks.give_back(handle, session):
             if limited:

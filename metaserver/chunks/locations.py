@@ -1,7 +1,7 @@
-"""The chunkservers as the leader knows them: which are up, with how much room, and their replicas.
+"""The leader's table of chunkservers: their availability, free space and replicas.
 
-In memory only: chunkservers report it when they register, and whenever it changes (GFS section
-2.6.2). Pure: every call is given the time.
+The table is held in memory only: chunkservers report these facts when they register and whenever
+they change (GFS section 2.6.2). Pure: the caller passes the time.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -27,39 +27,39 @@ class Damage(NamedTuple):
 
 
 class Chunkserver:
-    """One chunkserver since this leader first heard of it."""
+    """What this leader has learned about one chunkserver."""
 
     def __init__(self, place: ServerPlace, table: ReplicaTable) -> None:
         self.place = place
         self.labels: Collection[str] = ()
         self.domain = ""
-        """What it may fail together with; empty: that is not known."""
+        """The failure domain; empty if unknown."""
         self.draining = False
-        """Whether all its replicas are to be moved to others."""
+        """Whether all replicas are to be moved to other servers."""
         self.forgotten = False
-        """Whether it is gone for good. An answer of it may still come."""
+        """Whether the server was removed permanently. A late reply from it may still arrive."""
         self.pid = 0
         self.total_bytes = 0
         self.free_bytes = 0
         self.disks: Sequence[DiskStatus] = ()
-        """As last reported. Empty: it has never had a second disk."""
+        """The disks as last reported; empty if the server has never had a second disk."""
         self.has_reported_disks = False
-        """Since it registered."""
+        """Whether the server has reported its disks since it registered."""
         self.on_way_bytes = 0
-        """What moves that are not over bring here, less what they take away."""
+        """The bytes of unfinished moves to this server, minus those of moves from it."""
         self.clock_error_ns = 0
-        """How far its time of day is ahead of the metaservers'; 0 if it does not report it."""
+        """How far its wall clock is ahead of the metaservers'; 0 if it does not report its time."""
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
         self.replicas = HeldReplicas(table)
         self.damaged: dict[int, Damage] = {}
         self.reported = False
-        """Whether the list of its chunks was complete at least once."""
+        """Whether the server has completed at least one chunk report."""
         self._reported: HandleSet | None = None
-        """Handles that were reported since it registered; None when the list is complete."""
+        """The handles reported since the server registered; None once the report is complete."""
         self.is_reporting = False
-        """Whether a part of its list, and not the last one, has come in since ``silent`` looked."""
+        """Whether a non-final part of the report has arrived since the last call of ``silent``."""
 
     @property
     def server(self) -> int:
@@ -71,13 +71,13 @@ class Chunkserver:
 
     @property
     def use(self) -> float:
-        """The part of its space that is used when all moves are over."""
+        """The fraction of its space that will be used when all moves have finished."""
         free_bytes = self.free_bytes - self.on_way_bytes
         return 1 - free_bytes / self.total_bytes if self.total_bytes else 1.0
 
     @property
     def is_listing(self) -> bool:
-        """Whether it may hold chunks that it has not reported yet."""
+        """Whether the server may hold chunks that it has not reported yet."""
         return self._reported is not None
 
     @property
@@ -94,7 +94,7 @@ class Chunkserver:
         )
 
     def may_hold(self, handle: int) -> bool:
-        """Whether nothing is known yet of this chunk on this server."""
+        """Whether it is still unknown if this server holds the chunk."""
         return (
             self._reported is not None
             and handle not in self._reported
@@ -105,17 +105,17 @@ class Chunkserver:
         self._reported = HandleSet()
 
     def told_of(self, handle: int) -> None:
-        """It is known whether the server holds this chunk."""
+        """Record that the unfinished report is up to date for this chunk."""
         if self._reported is not None:
             self._reported.add(handle)
 
     def told_of_all(self, handles: HandleSet) -> None:
-        """It is known whether the server holds these chunks."""
+        """Record that the unfinished report is up to date for these chunks."""
         if self._reported is not None:
             self._reported.update(handles)
 
     def end_report(self) -> HandleSet:
-        """The list is complete; the handles that the server does not have any more."""
+        """Complete the report. Return the handles of the replicas that the server has lost."""
         if self._reported is None:
             return HandleSet()
         gone = self.replicas.handles - self._reported
@@ -125,22 +125,23 @@ class Chunkserver:
 
 
 class Chunkservers:
-    """All chunkservers, and for each chunk those that hold it."""
+    """All chunkservers, and the holders of each chunk."""
 
     def __init__(self, dead_ns: int, domain_label: str = "") -> None:
-        """``dead_ns``: a server that is silent for longer is down, connected or not.
-        ``domain_label``: servers with the same value of it are in one failure domain."""
+        """``dead_ns``: a server that is silent for longer is down, even if connected.
+        ``domain_label``: servers with the same value of this label form a failure domain."""
         self._dead_ns = dead_ns
         self._domain_label = domain_label
         self._servers: dict[int, Chunkserver] = {}
         self._draining: frozenset[int] = frozenset()
         self.in_maintenance: frozenset[int] = frozenset()
-        """The chunkservers in maintenance, also those that this leader has not heard from."""
+        """The chunkservers in maintenance, including those that have not registered with this
+        leader."""
         self._table = ReplicaTable()
         self.changed = HandleSet()
-        """Chunks that may have too few or too many copies since somebody looked at them."""
+        """Chunks that may have gained or lost replicas since they were last examined."""
 
-    # --- what they report --------------------------------------------------------------------
+    # --- reports -----------------------------------------------------------------------------
 
     def register(
         self,
@@ -151,9 +152,9 @@ class Chunkservers:
         now_ns: int,
         labels: Collection[str] = (),
     ) -> None:
-        """It is up, and will report its chunks. Until it has, the old list counts.
+        """Mark a server as up. Its previous chunk list applies until the new report is complete.
 
-        Damage is forgotten: it may be repaired by now, or will be found again.
+        Known damage is cleared: it is either repaired or will be found again.
         """
         server = self._servers.get(place.server)
         if server is None:
@@ -178,14 +179,14 @@ class Chunkservers:
         found.heard_ns = now_ns
 
     def set_disks(self, server: int, disks: Sequence[DiskStatus]) -> bool:
-        """The state of its disks; whether ``has_failed_disk`` has changed."""
+        """Record the state of a server's disks. Return whether ``has_failed_disk`` has changed."""
         found = self._servers[server]
         before = found.has_failed_disk
         found.disks, found.has_reported_disks = disks, True
         return found.has_failed_disk != before
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
-        """A part of the list of all its chunks."""
+        """Record one part of a server's chunk report."""
         found = self._servers[server]
         found.is_reporting = not last
         held = found.replicas
@@ -207,7 +208,7 @@ class Chunkservers:
         self.changed.update(found.replicas.handles)
 
     def silent(self, now_ns: int) -> list[int]:
-        """Connected, but not heard of for too long."""
+        """The connected servers that have been silent for too long."""
         for server in self._servers.values():
             if server.is_reporting:
                 server.is_reporting, server.heard_ns = False, now_ns
@@ -218,7 +219,7 @@ class Chunkservers:
         ]
 
     def holds(self, server: int, handle: int, replica: Replica) -> None:
-        """The server has this replica now."""
+        """Record that the server holds this replica."""
         found = self._servers[server]
         found.told_of(handle)
         held, holders = found.replicas, self._table.holders(handle)
@@ -231,7 +232,7 @@ class Chunkservers:
         others = [self._servers[other].replicas for other in holders if other != server]
         version = self._table.version(handle) if others else 0
         if replica.version > version:
-            # The others most probably follow: a grant raises the version of all.
+            # The other replicas will probably follow, because a grant raises all versions.
             for other in others:
                 other.unusual.setdefault(handle, Replica(version, clean=True))
             version = replica.version
@@ -242,11 +243,11 @@ class Chunkservers:
         self._table.put(handle, version, holders)
 
     def drops(self, server: int, handle: int) -> None:
-        """The server has no replica of this chunk any more."""
+        """Remove the server's replica of a chunk from the table."""
         self.drops_all(server, (handle,))
 
     def drops_all(self, server: int, handles: Iterable[int]) -> None:
-        """The server has no replicas of these chunks any more."""
+        """Remove the server's replicas of these chunks from the table."""
         found, told_of = self._servers[server], HandleSet(handles)
         held = found.replicas
         found.told_of_all(told_of)
@@ -260,14 +261,14 @@ class Chunkservers:
                     records.pop(handle, None)
 
     def damaged(self, server: int, handle: int, damage: Damage) -> None:
-        """Its replica has a bad block, and does not count until it is replaced."""
+        """Mark a replica as having a bad block. It does not count until it is replaced."""
         found = self._servers[server]
         if handle in found.replicas:
             found.damaged[handle] = damage
             self.changed.add(handle)
 
     def drain(self, servers: Iterable[int]) -> None:
-        """All replicas of these servers, and of no others, are to be moved away."""
+        """Set the complete list of draining servers."""
         self._draining = frozenset(servers)
         for server in self._servers.values():
             if server.draining != (server.server in self._draining):
@@ -275,16 +276,16 @@ class Chunkservers:
                 self.changed.update(server.replicas.handles)
 
     def forget(self, server: int) -> None:
-        """It is gone for good, with its replicas."""
+        """Remove a server and its replicas permanently."""
         found = self._servers.get(server)
         if found is not None:
             found.forgotten = True
             self.drops_all(server, list(found.replicas.handles))
 
-    # --- what is known -----------------------------------------------------------------------
+    # --- queries -----------------------------------------------------------------------------
 
     def all(self) -> list[Chunkserver]:
-        """By server id, up or down."""
+        """All servers, up or down, sorted by id."""
         known = [self._servers[server] for server in sorted(self._servers)]
         return [server for server in known if not server.forgotten]
 
@@ -296,19 +297,19 @@ class Chunkservers:
         return found is not None and found.connected
 
     def up(self) -> list[Chunkserver]:
-        """Those that are up, by server id."""
+        """The servers that are up, sorted by id."""
         return [server for server in self.all() if server.connected]
 
     def staying(self) -> list[Chunkserver]:
-        """Those that are up and may get new replicas, by server id."""
+        """The servers that are up and not draining, sorted by id."""
         return [server for server in self.up() if not server.draining]
 
     def listing(self) -> list[Chunkserver]:
-        """Those that have not reported all they hold, up or down."""
+        """The servers, up or down, whose chunk report is incomplete."""
         return [server for server in self.all() if server.is_listing]
 
     def have_reported(self, servers: Iterable[int]) -> bool:
-        """Whether all of these are up and have reported what they hold."""
+        """Whether all these servers are up and have completed a chunk report."""
         return all(
             (found := self._servers.get(server)) is not None and found.connected and found.reported
             for server in servers
@@ -319,7 +320,7 @@ class Chunkservers:
         return [self._servers[server] for server in self._table.holders(handle)]
 
     def held_by_each(self, handles: Iterable[int]) -> dict[int, list[int]]:
-        """By server that is up: those of the chunks of which it has a replica."""
+        """For each server that is up, the chunks among ``handles`` of which it has a replica."""
         together: dict[tuple[int, ...], list[int]] = {}
         for handle in handles:
             together.setdefault(self._table.holders(handle), []).append(handle)
@@ -331,8 +332,8 @@ class Chunkservers:
         return found
 
     def has_all_copies(self, handle: int, version_min: int, wanted: int) -> bool:
-        """Whether exactly so many servers have a replica, which are up, and all of them good. A
-        quick look: False does not mean much."""
+        """Whether the chunk has exactly ``wanted`` replicas, all good and on servers that are up.
+        This is a fast path: False is inconclusive."""
         holders = self._table.holders(handle)
         if len(holders) != wanted or self._table.version(handle) < version_min:
             return False
@@ -343,10 +344,10 @@ class Chunkservers:
         return True
 
     def good(self, handle: int, version_min: int) -> list[Chunkserver]:
-        """The servers that are up and have a replica of at least that version, by server id.
+        """The servers that are up and have a replica of at least that version, sorted by id.
 
-        Damaged or unclean replicas count only while no better one is up: most blocks of a damaged
-        one are right, and the chunkserver checks each of them.
+        Damaged or unclean replicas count only while no better replica is available: most blocks of
+        a damaged replica are correct, and the chunkserver verifies each block.
         """
         current = [
             server

@@ -1,9 +1,9 @@
-"""The leader's background work on chunks: which of them it looks at, and when.
+"""Schedules the leader's background work on chunks.
 
-``locations.py`` notes each chunk whose copies change, and only those are looked at. What is missing
-is copied (``copying.py``), what is superfluous is deleted (``collecting.py``), and what should be
-elsewhere is moved (``moving.py``). All chunks are looked at when a term begins, when a volume wants
-another number of copies, and once a day.
+``locations.py`` records each chunk whose replicas change, and only those chunks are examined.
+Missing replicas are created (``copying.py``), surplus replicas are deleted (``collecting.py``), and
+misplaced replicas are moved (``moving.py``). All chunks are scanned when a term begins, when a
+replica count changes, and once a day.
 """
 
 from collections.abc import Callable
@@ -27,30 +27,30 @@ from .newer_replicas import NewerReplicas
 from .rereplication import need_of
 
 LOOK_EVERY_MS = 10_000
-"""When nothing has changed."""
+"""The interval between passes while nothing changes."""
 LOOK_AGAIN_MS = 1_000
-"""When something has."""
+"""The interval between passes while there are changes."""
 LOOK_AT_ALL_MS = 24 * 3_600_000
 SEARCHED_AT_ONCE = 20
 CHUNKS_PER_SLICE = 100
-"""After so many, other tasks get their turn."""
+"""The number of chunks to process before yielding to other tasks."""
 
 
 class ReplicationSummary(NamedTuple):
-    """Under-replicated chunks, as of the last look."""
+    """The under-replicated chunks, as of the last pass."""
 
     chunks: int
-    """With fewer copies than wanted."""
+    """The number of under-replicated chunks."""
     without_any: int
-    """Of them, those without a copy on a server that is up."""
+    """How many of them have no replica on a server that is up, not counting the lost chunks."""
     lost: int
-    """Of them, those without a copy on any server, though all are up."""
+    """How many of them have no replica on any server, although all servers are up."""
     lost_in: list[int]
     """Inodes of files with lost chunks."""
 
 
 class Maintenance:
-    """Looks at chunks whose copies have changed, every second or every ten."""
+    """Examines the chunks whose replicas have changed, every one to ten seconds."""
 
     def __init__(
         self,
@@ -62,8 +62,8 @@ class Maintenance:
         randomness: Randomness,
         reservations_known: Callable[[], bool],
     ) -> None:
-        """``reservations_known``: whether all sessions have said which chunks they have
-        reserved."""
+        """``reservations_known`` returns whether all sessions have reported their reserved
+        chunks."""
         self._state = state
         self._chunks = chunks
         self._clock = clock
@@ -88,21 +88,21 @@ class Maintenance:
         )
         self._newer = NewerReplicas(state, driver, chunks.servers)
         self._copies: dict[int, int] = {}
-        """The number of copies in each volume (0: the cluster), as of the last look at all."""
+        """The replica count of each volume (0: the cluster), as of the last full scan."""
         self._looked_at_all_ns = 0
         self._lost: list[int] = []
         self._lost_in: list[int] = []
         self._lost_since: tuple[int, bool] | None = None
-        """What ``_lost`` was found out from; None: it is not certain."""
+        """The inputs from which ``_lost`` was computed; None if that result is uncertain."""
         self.summary = ReplicationSummary(0, 0, 0, [])
 
     @property
     def held_chunks(self) -> int:
-        """How many chunks without a file are kept until a recovery is accepted."""
+        """The number of chunks without a file that are retained until a recovery is accepted."""
         return len(self._collecting.held)
 
     async def run(self) -> None:
-        """For ever."""
+        """Run maintenance passes until cancelled."""
         await self._chunks.wait_settled()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._copying.run)
@@ -134,7 +134,7 @@ class Maintenance:
         await self._summarize()
 
     async def _look_at_all(self) -> None:
-        """What changes meanwhile is looked at once more."""
+        """Scan all chunks. Chunks that change during the scan are examined again afterwards."""
         servers, known = self._chunks.servers, HandleSet()
         servers.changed.clear()
         last, is_over = 0, False
@@ -150,7 +150,7 @@ class Maintenance:
         self._chunks.cuts.all_examined.set()
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
-        """Note what is to be done about a chunk."""
+        """Queue the work that a chunk needs."""
         servers, lacking = self._chunks.servers, self._copying.lacking
         self._chunks.cuts.examine(handle, chunk)
         if chunk is None:
@@ -189,8 +189,8 @@ class Maintenance:
         )
 
     async def _find_lost(self) -> list[int]:
-        """Chunks that no server has. A chunk that was created after its server's report is found by
-        asking for it."""
+        """The chunks that no server has. The servers are queried, because a chunk that was created
+        after its server's report is not in the table."""
         grants = self._chunks.grants
         lost = [handle for handle in self._copying.lacking.nowhere if grants.is_lost(handle)]
         unsure = {handle for handle in lost[:SEARCHED_AT_ONCE] if not await grants.search(handle)}

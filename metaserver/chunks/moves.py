@@ -1,8 +1,8 @@
-"""Which copies of chunks to move, and where to. Pure.
+"""Decides which replicas to move, and their targets. Pure.
 
-A copy is moved off a server that is to be emptied, out of a failure domain or a host that has
-another copy while there are more of them, and from a full server to an emptier one. No move brings
-copies closer together.
+A replica is moved off a draining server; out of a failure domain or host that holds another
+replica, if an unused one exists; and from a full server to an emptier one. No move reduces the
+spread of the replicas.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -14,7 +14,7 @@ from .locations import Chunkserver
 from .placement import Candidate, place
 
 USE_DIFFERENCE = 0.05
-"""Servers whose use differs by less than this part of their space are left as they are."""
+"""Servers whose utilisation differs by less than this fraction are not rebalanced."""
 
 
 class Move(NamedTuple):
@@ -26,8 +26,8 @@ class Move(NamedTuple):
 
 
 def rank_of(holders: Sequence[Chunkserver]) -> int | None:
-    """How urgently a copy should be moved. 0: a server with one is to be emptied; else the number
-    of domains, which is fewer than the copies; None: they are well where they are."""
+    """The urgency of a move: 0 if a holder is draining, otherwise the number of domains if it is
+    lower than the number of replicas. None if the placement is good."""
     if any(holder.draining for holder in holders):
         return 0
     domains = spread_of(holder.site for holder in holders).domains
@@ -46,7 +46,7 @@ def move_apart(
     candidates: Sequence[Candidate],
     below: Callable[[int], int],
 ) -> Move | None:
-    """The move for a chunk with a rank; None: there is no better place now."""
+    """Choose the move for a misplaced chunk; None if no better server is available now."""
     first = most_superfluous(holders, holders)
     sources = [first] if first.draining else sorted(holders, key=lambda one: one is not first)
     moves = (_move_from(source, handle, holders, candidates, below) for source in sources)
@@ -74,7 +74,7 @@ def _move_from(
 
 
 def uneven_pairs(servers: Sequence[Chunkserver]) -> Iterator[tuple[Chunkserver, Chunkserver]]:
-    """Servers between which chunks should be moved, (from, to), the most different ones first."""
+    """The (source, target) pairs to rebalance, the largest difference in utilisation first."""
     found = [
         (full, empty)
         for full in servers
@@ -87,8 +87,8 @@ def uneven_pairs(servers: Sequence[Chunkserver]) -> Iterator[tuple[Chunkserver, 
 def levels(
     length: int, holders: Sequence[Chunkserver], source: Chunkserver, target: Chunkserver
 ) -> bool:
-    """Whether moving a chunk of this length makes the use of two servers more equal, and keeps the
-    copies as far apart as they are."""
+    """Whether moving a chunk of this length brings the utilisation of two servers closer without
+    reducing the spread of its replicas."""
     if source not in holders or target in holders or not source.total_bytes:
         return False
     after = source.use - length / source.total_bytes

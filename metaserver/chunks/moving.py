@@ -1,12 +1,11 @@
-"""Moves copies of chunks to where they should be, a few at a time, and no faster than allowed.
+"""Moves replicas between chunkservers, a few at a time and within a rate limit.
 
-A move copies the chunk, then deletes the copy that is superfluous. So there are never fewer copies
-than before. If it is interrupted, garbage collection deletes the one that is too many. Most of the
-chunk is copied while it may be written.
+A move copies the chunk and then deletes the source replica, so the number of replicas never drops.
+If a move is interrupted, garbage collection deletes the surplus replica. Most of the chunk is
+copied while it is still writable.
 
-Which copies to move is decided in ``moves.py``. Chunks that have too few copies come first: nothing
-is moved while ``copying.py`` is at work. While a chunkserver is in maintenance, only drains
-continue.
+``moves.py`` decides which replicas to move. Re-replication has priority: no move starts while
+``copying.py`` is active. While a chunkserver is in maintenance, only drains continue.
 """
 
 import logging
@@ -26,9 +25,9 @@ from .write_grants import candidate_of
 
 MOVES_AT_ONCE = 4
 LENGTH_MIN = MIB // 4
-"""A shorter chunk counts as so long: what it costs are its syncs."""
+"""The minimum length charged against the rate limit: syncs dominate the cost of a short chunk."""
 LOOKED_AT = 200
-"""After so many chunks other tasks get their turn, or a search between two servers ends."""
+"""The number of chunks to examine before yielding, or before giving up on a pair of servers."""
 
 log = logging.getLogger(__name__)
 
@@ -45,13 +44,13 @@ class Moving:
         bytes_per_s: int,
         is_repairing: Callable[[], bool],
     ) -> None:
-        """``bytes_per_s``: of all moves together; 0: nothing is moved."""
+        """``bytes_per_s``: the combined rate of all moves; 0 disables moves."""
         self.misplaced = RankedChunks()
-        """By ``moves.rank_of``."""
+        """Chunks on draining servers or in too few domains, ranked by ``moves.rank_of``."""
         self._sharing_hosts = RankedChunks()
-        """By ``moves.host_rank_of``."""
+        """Chunks with several replicas on one host, ranked by ``moves.host_rank_of``."""
         self.levelling: tuple[Chunkserver, Chunkserver] | None = None
-        """The servers between which chunks are being moved because their use differs."""
+        """The source and target that are being rebalanced."""
         self._state = state
         self._driver = driver
         self._chunks = chunks
@@ -65,21 +64,22 @@ class Moving:
 
     @property
     def is_busy(self) -> bool:
-        """Whether anything is being moved."""
+        """Whether a move is in progress."""
         return bool(self._moving)
 
     @property
     def too_close(self) -> int:
-        """How many chunks have copies in one failure domain, though there are others."""
+        """The number of chunks with replicas that share a failure domain, although others exist."""
         return sum(self.misplaced.count(rank) for rank in range(1, self._domains()))
 
     @property
     def on_one_host(self) -> int:
-        """How many chunks have several replicas, all on one host, although there are others."""
+        """The number of chunks with several replicas, all on one host, although other hosts
+        exist."""
         return self._sharing_hosts.count(1) if self._hosts() > 1 else 0
 
     def examine(self, handle: int, holders: Sequence[Chunkserver]) -> None:
-        """The chunk has all its copies, here."""
+        """Rank the placement of a fully replicated chunk."""
         for chunks, rank in (
             (self.misplaced, rank_of(holders)),
             (self._sharing_hosts, host_rank_of(holders)),
@@ -90,12 +90,12 @@ class Moving:
                 chunks.put(handle, rank)
 
     def discard(self, handle: int) -> None:
-        """The chunk is gone, or has too few or too many replicas to be moved."""
+        """Remove a chunk that is deleted, or has too few or too many replicas to be moved."""
         self.misplaced.discard(handle)
         self._sharing_hosts.discard(handle)
 
     def look_again(self) -> None:
-        """Begin moves that have become possible. Call it now and then."""
+        """Start the moves that have become possible. Call this periodically."""
         situation = (
             [
                 (server.server, server.connected, server.draining, server.site)
@@ -114,7 +114,7 @@ class Moving:
         self._work.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Start moves whenever there is work, until cancelled."""
         async with trio.open_nursery() as moves:
             while self._bytes_per_s:
                 await self._work.wait()
@@ -129,7 +129,7 @@ class Moving:
     # --- what to move ------------------------------------------------------------------------
 
     async def _next_misplaced(self) -> Move | None:
-        """The next chunk with a copy that should be elsewhere, and can be."""
+        """The next possible move of a misplaced replica."""
         if self._chunks.servers.in_maintenance:
             return await self._next_of(self.misplaced, range(1))
         move = await self._next_of(self.misplaced, range(self._domains()))
@@ -151,17 +151,18 @@ class Moving:
         return None
 
     def _domains(self) -> int:
-        """How many failure domains can take copies: a chunk in as many of them stays as it is."""
+        """The number of failure domains that accept replicas. A chunk that spans as many is not
+        moved."""
         servers = self._chunks.servers.staying()
         known = {server.domain for server in servers if server.domain}
         return max(1, len(known) + any(not server.domain for server in servers))
 
     def _hosts(self) -> int:
-        """How many hosts can take replicas."""
+        """The number of hosts that accept replicas."""
         return len({server.place.host for server in self._chunks.servers.staying()})
 
     def _next_to_level(self) -> Move | None:
-        """A chunk on a server that is fuller than others."""
+        """The next move from a fuller server to an emptier one."""
         self.levelling = None
         if self._chunks.servers.in_maintenance:
             return None
@@ -176,7 +177,7 @@ class Moving:
         return None
 
     def _is_complete(self, handle: int, holders: Sequence[Chunkserver]) -> bool:
-        """Whether it has all its copies, and nothing else is being done about it."""
+        """Whether the chunk is fully replicated and not already being moved."""
         chunk = self._state.chunk(handle)
         return (
             chunk is not None
@@ -208,7 +209,7 @@ class Moving:
     def _expect(self, move: Move, length: int) -> None:
         for number, sign in ((move.source, -1), (move.target, 1)):
             server = self._chunks.servers.get(number)
-            assert server is not None, "it had a copy, or was to get one"
+            assert server is not None, "the source and the target of a move are known servers"
             server.on_way_bytes += sign * length
 
     async def _fetch_ahead(self, move: Move, bytes_per_s: int) -> None:
@@ -220,7 +221,8 @@ class Moving:
             await replicas.fetch_ahead(move.handle, sources, move.target, max(1, bytes_per_s))
 
     async def _move_exclusively(self, move: Move) -> bool:
-        """Whether the copy was moved, or need not be any more."""
+        """Move a replica of a locked chunk. Return whether the move is done or has become
+        unnecessary."""
         handle, source, target = move
         grants, servers, chunk = (
             self._chunks.grants,
@@ -237,7 +239,7 @@ class Moving:
         if there.draining or not await grants.replicas.copy(handle, version, sources, [target]):
             return False
         if len(servers.good(handle, version)) <= wanted:
-            return False  # another copy was lost meanwhile: this one is needed
+            return False  # another replica was lost meanwhile, so the source is needed
         await self._driver.confirm()
         await grants.replicas.delete(handle, version, [source])
         log.info("chunk %016x was moved from chunkserver %016x to %016x", handle, source, target)

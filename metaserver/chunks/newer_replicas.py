@@ -1,8 +1,8 @@
-"""Chunks that the history which a recovery has lost wrote to.
+"""Adopts chunk versions that were granted in the history that a recovery has lost.
 
-Their replicas have a newer version than the state, and count as good. A replica that missed those
-writes counts as good too, and has other bytes. So the newest version is logged, which makes the
-other replicas stale.
+Replicas written in that history are newer than the state, and count as good. A replica that missed
+those writes also counts as good, but has different contents. So the leader logs the newest version,
+which makes the other replicas stale.
 """
 
 from collections.abc import Iterable
@@ -26,8 +26,8 @@ LOGGED_AT_ONCE = 100
 def rewritten_files(
     state: State, servers: Chunkservers, chunks: Iterable[tuple[int, ChunkRecord]]
 ) -> tuple[int, ...]:
-    """During the hold, the inodes of those chunks that have a version of the lost history: in the
-    state once it is logged, or on a replica."""
+    """During the recovery hold, the inodes of the chunks that have a version from the lost history,
+    either on a replica or, once adopted, in the state."""
     recovery = state.tables.recoveries.last
     if recovery is None or not recovery.is_held:
         return ()
@@ -42,7 +42,7 @@ def rewritten_files(
 
 
 class NewerReplicas:
-    """Those that one leader has found."""
+    """The chunks with versions from the lost history that one leader has found."""
 
     def __init__(self, state: State, driver: Driver, servers: Chunkservers) -> None:
         self._state = state
@@ -51,12 +51,12 @@ class NewerReplicas:
         self._found = HandleSet()
 
     def examine(self, handle: int, chunk: ChunkRecord) -> None:
-        """Note the chunk if it is one of them."""
+        """Queue the chunk if a replica has a version from the lost history."""
         if self._lost_version(handle, chunk):
             self._found.add(handle)
 
     async def adopt(self) -> bool:
-        """Log the versions of the noted chunks; whether any was logged."""
+        """Log the versions of the queued chunks. Return whether any was logged."""
         adopted = HandleSet()
         while some := self._found.take(LOGGED_AT_ONCE):
             async with trio.open_nursery() as nursery:
@@ -68,7 +68,7 @@ class NewerReplicas:
     async def _adopt(self, handle: int, adopted: HandleSet) -> None:
         chunk = self._state.chunk(handle)
         if chunk is not None and (version := self._lost_version(handle, chunk)):
-            with suppress(TideError):  # it is gone, or was granted meanwhile
+            with suppress(TideError):  # the chunk was deleted or granted meanwhile
                 await self._driver.perform(GrantChunk(handle, version, NO_CUT))
                 adopted.add(handle)
 

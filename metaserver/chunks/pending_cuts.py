@@ -1,8 +1,8 @@
-"""Chunks with bytes that were cut off, of files that have grown over them again.
+"""Tracks the pending truncations of files that have since grown past the truncation point.
 
-A file reads zeros there, because the next grant drops these bytes first. A snapshot cannot wait for
-that: its chunks are never changed, and it does not remember cuts. So they are carried out before it
-is made.
+A file reads zeros in that range, because the next grant applies the truncation first. A snapshot
+cannot rely on that: its chunks never change, and it records no pending truncations. So they are
+applied before the snapshot is created.
 """
 
 import trio
@@ -15,28 +15,29 @@ from ..state.tables.chunks import NO_CUT
 from .write_grants import Grants
 
 CHUNKS_PER_SLICE = 100
-"""After so many, other tasks get their turn."""
+"""The number of chunks to process before yielding to other tasks."""
 
 
 class PendingCuts:
-    """Those that one leader knows of."""
+    """The pending truncations that one leader knows."""
 
     def __init__(self, state: State, grants: Grants) -> None:
         self.all_examined = trio.Event()
-        """Set when each chunk was examined once in this term."""
+        """Set once every chunk has been examined in this term."""
         self._state = state
         self._grants = grants
         self._suspects: set[int] = set()
 
     def examine(self, handle: int, chunk: ChunkRecord | None) -> None:
-        """A chunk is like this now, or its file has grown."""
+        """Update the entry of a chunk that has changed, or whose file has grown."""
         if chunk is None or chunk.cut == NO_CUT:
             self._suspects.discard(handle)
         else:
             self._suspects.add(handle)
 
     async def carry_out(self, volume: int) -> None:
-        """Those in a volume. UNAVAILABLE or NO_SPACE when a chunk cannot be written."""
+        """Apply the pending truncations in a volume. Raises UNAVAILABLE or NO_SPACE if a chunk
+        cannot be written."""
         await self.all_examined.wait()
         for count, handle in enumerate(sorted(self._suspects), start=1):
             chunk = self._state.chunk(handle)
@@ -53,10 +54,10 @@ class PendingCuts:
 
     async def _carry_out(self, handle: int, chunk: ChunkRecord) -> None:
         if self._grants.is_lost(handle):
-            return  # a grant would make it anew, and nobody would hear of the loss
+            return  # a grant would recreate the chunk and hide the loss
         try:
             await self._grants.obtain(handle)
         except TideError as error:
-            if error.code is not Code.LAYOUT_CHANGED:  # else its file does not have it any more
-                why = f"inode {chunk.inode} has bytes that must be dropped before a snapshot"
+            if error.code is not Code.LAYOUT_CHANGED:  # otherwise the chunk has left its file
+                why = f"inode {chunk.inode} must be truncated on its replicas before a snapshot"
                 raise TideError(error.code, f"{why}: {error.detail}") from None

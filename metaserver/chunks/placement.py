@@ -1,10 +1,10 @@
-"""Where a new copy of a chunk goes: at random, weighted by free space, in distinct failure domains
-and on distinct hosts.
+"""Chooses servers for new replicas.
 
-At random, so that clients that ask at the same moment do not all fill the emptiest server (GFS
-section 4.2: equal use, few recent creations on each server).
+The choice is random, weighted by free space, and prefers distinct failure domains and hosts.
+Randomness keeps concurrent clients from all filling the emptiest server (GFS section 4.2: equal
+utilisation, few recent creations on each server).
 
-Which replica takes a write first is part of its grant (``write_grants.py``).
+The write grant determines which replica is the primary (``write_grants.py``).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,7 +14,7 @@ from ...fs.limits import CHUNK_BYTES
 from .domains import Site, Spread, spread_of
 
 SPACE_PARTS = 20
-"""A disk takes new chunks while one part in so many of it is free, or one chunk."""
+"""A disk accepts new chunks while 1/SPACE_PARTS of it, or the size of one chunk, is free."""
 
 
 class Candidate(NamedTuple):
@@ -42,10 +42,11 @@ def place(
     *,
     beside: Iterable[Site] = (),
 ) -> list[int]:
-    """Up to ``wanted`` servers with room, drawn by free space, apart from each other and from the
-    copies ``beside`` them as far as possible.
+    """Draw up to ``wanted`` servers with space, weighted by free space, and as far as possible from
+    each other and from the existing replicas in ``beside``.
 
-    ``below(n)`` gives a number from 0 to n - 1. Fewer come back when there are not enough.
+    ``below(n)`` returns a random number from 0 to n - 1. The result is shorter if too few servers
+    qualify.
     """
     left = sorted(candidate for candidate in candidates if candidate.has_space)
     used = list(beside)
@@ -59,7 +60,7 @@ def place(
 
 
 def _farthest(candidates: Sequence[Candidate], used: Sequence[Site]) -> list[Candidate]:
-    """Those that separate the copies best."""
+    """The candidates that give the best spread."""
     spreads: dict[Site, Spread] = {}
     for site in {candidate.site for candidate in candidates}:
         spreads[site] = spread_of([*used, site])
@@ -68,10 +69,10 @@ def _farthest(candidates: Sequence[Candidate], used: Sequence[Site]) -> list[Can
 
 
 def _draw(candidates: Sequence[Candidate], below: Callable[[int], int]) -> Candidate:
-    """One of them, with a probability in proportion to its free space."""
+    """Draw one candidate, with a probability proportional to its free space."""
     ticket = below(sum(candidate.free_bytes for candidate in candidates))
     for candidate in candidates:
         ticket -= candidate.free_bytes
         if ticket < 0:
             return candidate
-    raise AssertionError("the tickets are as many as the bytes")
+    raise AssertionError("the drawn number is below the sum of the free bytes")

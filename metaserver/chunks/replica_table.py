@@ -1,8 +1,8 @@
-"""All replicas of all chunks, in some 20 bytes for each chunk. Pure.
+"""Stores the replicas of all chunks in about 20 bytes per chunk. Pure.
 
-Nearly all chunks have clean replicas of one version. So there is one version for each chunk, and
-the servers that hold it, which many chunks have in common. Replicas that differ are records of
-their own, beside the table.
+Nearly all chunks have clean replicas of a single version. So the table stores one version per
+chunk, and a tuple of holders that many chunks share. Replicas that deviate have separate records
+outside the table.
 """
 
 from array import array
@@ -13,24 +13,24 @@ from ...fs.messages.chunk import ChunkReport
 from .handle_sets import HandleSet
 
 Holders: TypeAlias = tuple[int, ...]
-"""Server ids, in order."""
+"""Server ids, in ascending order."""
 
 _PAGE_BITS = 6
-"""Memory is allocated for so many neighbouring handles together, as a power of two."""
+"""The base-2 logarithm of the number of consecutive handles that are allocated together."""
 _IN_PAGE = (1 << _PAGE_BITS) - 1
 _NO_VERSIONS = array("q", bytes(8 << _PAGE_BITS))
 _SHARED_MAX = 1 << 16
 
 
 class Replica(NamedTuple):
-    """One server's copy of a chunk."""
+    """The state of one server's replica of a chunk."""
 
     version: int
-    clean: bool  # no: the machine crashed while it had un-synced writes
+    clean: bool  # False if the machine crashed with unsynced writes
 
 
 class _Page:
-    """Neighbouring chunks."""
+    """The entries of a range of consecutive handles."""
 
     __slots__ = ("count", "holders", "versions")
 
@@ -38,7 +38,7 @@ class _Page:
         self.versions = _NO_VERSIONS[:]
         self.holders: list[Holders] = [()] * (1 << _PAGE_BITS)
         self.count = 0
-        """How many of them have replicas."""
+        """The number of chunks in the page that have replicas."""
 
 
 class ReplicaTable:
@@ -47,7 +47,7 @@ class ReplicaTable:
     def __init__(self) -> None:
         self._pages: dict[int, _Page] = {}
         self._shared: dict[Holders, Holders] = {}
-        """One object for equal holders. It only saves memory, so it may be forgotten."""
+        """Interned tuples of holders. They only save memory, so the dict may be cleared."""
 
     def holders(self, handle: int) -> Holders:
         """The servers with a replica of any version."""
@@ -55,11 +55,11 @@ class ReplicaTable:
         return () if page is None else page.holders[handle & _IN_PAGE]
 
     def version(self, handle: int) -> int:
-        """The version of all replicas that have no record of their own."""
+        """The version of all replicas that have no separate record."""
         return self._pages[handle >> _PAGE_BITS].versions[handle & _IN_PAGE]
 
     def put(self, handle: int, version: int, holders: Holders) -> None:
-        """These servers hold the chunk now. Nobody: it is removed from the table."""
+        """Set the version and holders of a chunk. A chunk without holders is removed."""
         at = handle & _IN_PAGE
         page = self._pages.get(handle >> _PAGE_BITS)
         if page is None:
@@ -74,9 +74,11 @@ class ReplicaTable:
     def add_usual(
         self, server: int, reports: Iterable[ChunkReport], unusual: Collection[int]
     ) -> tuple[HandleSet, list[ChunkReport]]:
-        """Enter many replicas of one server, as long as they are like all others: clean, and of the
-        same version. The answer has their handles, and the reports that were left out.
-        ``unusual``: the replicas of this server that were not like others before."""
+        """Bulk-add the reported replicas of one server that are clean and have the table's version.
+
+        Return their handles, and the reports that were skipped. ``unusual``: the replicas of this
+        server that already have separate records.
+        """
         entered: list[int] = []
         left: list[ChunkReport] = []
         joined: dict[Holders, Holders] = {}
@@ -104,7 +106,7 @@ class ReplicaTable:
         return HandleSet(entered), left
 
     def remove(self, server: int, handles: Iterable[int]) -> None:
-        """The server has no replica of these chunks any more. It had one of each."""
+        """Remove the server from the holders of these chunks. It must hold each of them."""
         left: dict[Holders, Holders] = {}
         for handle in handles:
             number, at = handle >> _PAGE_BITS, handle & _IN_PAGE
@@ -135,7 +137,7 @@ class HeldReplicas:
         self._table = table
         self.handles = HandleSet()
         self.unusual: dict[int, Replica] = {}
-        """Those that are unclean, or have another version than the table says."""
+        """The replicas that are unclean, or whose version differs from the table's."""
 
     def __len__(self) -> int:
         return len(self.handles)

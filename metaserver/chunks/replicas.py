@@ -1,6 +1,6 @@
-"""What the leader asks chunkservers about one chunk.
+"""The leader's requests to chunkservers about the replicas of one chunk.
 
-Whatever they answer updates the table of locations at once.
+Each reply updates the location table immediately.
 """
 
 import contextlib
@@ -26,27 +26,27 @@ from .locations import Chunkservers, Replica
 ASK_TIMEOUT_MS = 3_000
 COPY_TIMEOUT_MS = 60_000
 REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION})
-"""Answers that prove that a server has not taken a version."""
+"""The errors that prove that a server has not accepted a version."""
 
 log = logging.getLogger(__name__)
 
 
 class VersionOutcome(NamedTuple):
-    """The outcome of asking servers to take a version."""
+    """The servers by their reply to a ``SetVersion``."""
 
     accepted: list[int]
-    absent: list[int]  # they have no such chunk
-    outdated: list[int]  # they have an older one
+    absent: list[int]  # servers without a replica
+    outdated: list[int]  # servers with a stale replica
 
 
 class Replicas:
-    """The copies of chunks on all chunkservers."""
+    """Operations on the replicas of chunks, across all chunkservers."""
 
     def __init__(self, servers: Chunkservers, connections: ChunkserverConnections) -> None:
         self._servers = servers
         self._connections = connections
         self._unanswered: dict[int, int] = {}
-        """By chunk, the newest version that a server may have taken without an answer."""
+        """By chunk, the newest version that a server may have accepted without replying."""
         self._refused_as_full: set[int] = set()
 
     def was_refused_as_full(self, handle: int) -> bool:
@@ -56,13 +56,13 @@ class Replicas:
         return found
 
     def may_be_elsewhere(self, handle: int, version: int) -> bool:
-        """Whether a server may have taken this version without an answer. Then it must not be
-        written: that server would come back with the same version, and without what was written.
-        Ask only once: the answer forgets it."""
+        """Whether a server may have accepted this version without replying. If so, the chunk must
+        not be written at it: that server would return with the same version but without the writes.
+        The call clears the record, so call it only once."""
         return self._unanswered.pop(handle, 0) >= version
 
     def dropped(self, handle: int) -> None:
-        """The chunk is gone for good."""
+        """Forget a chunk that is permanently deleted."""
         self._unanswered.pop(handle, None)
         self._refused_as_full.discard(handle)
 
@@ -75,8 +75,8 @@ class Replicas:
     async def ask(
         self, request: SetVersion, servers: Sequence[int], *, quietly: bool = False
     ) -> VersionOutcome:
-        """Have these servers take a version. ``quietly``: log no refusals, for they are
-        expected."""
+        """Set a version on these servers. ``quietly``: refusals are expected, and are not
+        logged."""
         taken = VersionOutcome([], [], [])
         outcomes = await self._connections.call_all(servers, request, ASK_TIMEOUT_MS)
         for server in servers:
@@ -93,7 +93,9 @@ class Replicas:
             self._failed(request.handle, request.version, outcome)
             if not quietly:
                 version = f"version {request.version} of {name_of(request.handle)}"
-                log.warning("chunkserver %s did not take %s: %s", _server(server), version, outcome)
+                log.warning(
+                    "chunkserver %s did not accept %s: %s", _server(server), version, outcome
+                )
         return taken
 
     def _took(self, server: int, request: SetVersion) -> None:
@@ -103,8 +105,8 @@ class Replicas:
         self._servers.holds(server, request.handle, Replica(request.version, clean))
 
     def verify(self, handle: int, version: int, servers: Iterable[int]) -> None:
-        """A chunk was committed that was written on these servers: ask those that did not report
-        it."""
+        """After a commit, query the servers that the chunk was written on and that have not
+        reported it."""
         holders = {server.server for server in self._servers.holders(handle)}
         for server in set(servers) - holders:
             self._verify(handle, version, server)
@@ -116,15 +118,15 @@ class Replicas:
 
         peer = self._connections.get(server)
         if peer is not None:
-            # The version it should have: taking it once more changes nothing.
+            # Setting the expected version again changes nothing.
             request = SetVersion(handle, version, version, NO_CUT)
             peer.post(request, timeout_ms=ASK_TIMEOUT_MS, done=done)
 
     async def copy(
         self, handle: int, version: int, sources: Sequence[int], targets: Sequence[int]
     ) -> list[int]:
-        """Copy a chunk that is locked, at a version that its sources have; the targets that have
-        it."""
+        """Copy a locked chunk at a version that its sources have. Return the targets that
+        succeeded."""
         found = [self._servers.get(server) for server in sources]
         places = [server.place for server in found if server is not None]
         request = CopyChunk(handle, version, places)
@@ -145,8 +147,8 @@ class Replicas:
     async def fetch_ahead(
         self, handle: int, sources: Sequence[int], target: int, bytes_per_s: int
     ) -> None:
-        """Have most of a chunk copied while it may be written, so that ``copy`` takes less time. It
-        does not matter if that fails."""
+        """Prefetch most of a chunk to the target while it is still writable, to shorten the later
+        ``copy``. Failures are ignored."""
         found = [self._servers.get(server) for server in sources]
         places = [server.place for server in found if server is not None]
         request = FetchAhead(handle, places, bytes_per_s)
@@ -157,17 +159,18 @@ class Replicas:
     async def make_equal(
         self, handle: int, version: ChunkVersion, newer: ChunkVersion, servers: list[int]
     ) -> tuple[ChunkVersion, list[int]]:
-        """Make sure that these servers have the same bytes of a chunk that is locked, of which they
-        have just taken ``version``; the version that it has then, and the servers that have it.
+        """Make the replicas of a locked chunk identical on these servers, which have just accepted
+        ``version``. Return the resulting version and the servers that have it.
 
-        The last writes of a writer that is lost may have reached some of them and not others. Then
-        the chunk gets a ``newer`` version."""
+        The last writes of a lost client may have reached only some replicas. In that case the chunk
+        gets the version ``newer``.
+        """
         equal = await self._equal(handle, version, servers)
         others = [server for server in servers if server not in equal]
         if not equal or not others:
             return version, servers
         log.warning(
-            "%s differs between its servers, as its writer was lost: it is made equal",
+            "the replicas of %s differ because its writer was lost: reconciling them",
             name_of(handle),
         )
         taken = await self.ask(SetVersion(handle, version, newer, NO_CUT), equal)
@@ -175,7 +178,7 @@ class Replicas:
         return newer, sorted(taken.accepted + copied)
 
     async def _equal(self, handle: int, version: int, servers: list[int]) -> list[int]:
-        """The largest set of servers that have the same bytes, of those that answer."""
+        """The largest set of responding servers whose replicas are identical."""
         if len(servers) < 2:
             return servers
         request = DigestChunk(handle, version)
@@ -188,7 +191,7 @@ class Replicas:
         return max(found.values(), key=len, default=[])
 
     async def delete(self, handle: int, version_max: int, servers: Sequence[int]) -> list[int]:
-        """Delete useless copies; the servers that have done so."""
+        """Delete unneeded replicas. Return the servers that succeeded."""
         request = DeleteChunks([(handle, version_max)])
         outcomes = await self._connections.call_all(servers, request, ASK_TIMEOUT_MS)
         done = [server for server in servers if not isinstance(outcomes[server], TideError)]
@@ -198,7 +201,7 @@ class Replicas:
 
 
 def name_of(handle: int) -> str:
-    """The name of a chunk in messages to people."""
+    """The name of a chunk in messages."""
     return f"chunk {handle:016x}"
 
 

@@ -1,6 +1,7 @@
-"""Which chunks need more copies, and where to make them: fewest copies first (GFS section 4.3).
+"""Decides which chunks need more replicas, and their targets (GFS section 4.3).
 
-Pure: it is given what is known, and returns what to do.
+The chunks with the fewest replicas come first. Pure: the functions take the leader's knowledge and
+return what to do.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -10,21 +11,21 @@ from .locations import Chunkserver, Chunkservers
 from .placement import Candidate, place
 
 SAFE_REPLICAS = 2
-"""With fewer available replicas, a chunk that wants more is re-replicated despite maintenance."""
+"""Below this number of available replicas, a chunk is re-replicated despite maintenance."""
 
 
 class UnderReplicated(NamedTuple):
-    """A chunk with too few copies. Sorts by urgency."""
+    """A chunk with too few replicas. Instances sort by urgency."""
 
-    copies: int  # that are good and up; damaged ones count as one together if there are no others
+    copies: int  # good replicas that are up; 1 if there are only damaged ones
     handle: int
     missing: int
-    useless: tuple[int, ...]  # servers that are up and hold a copy that is of no use
-    holders: tuple[int, ...]  # servers with a good copy, up or expected back, or perhaps with one
+    useless: tuple[int, ...]  # servers that are up and hold an unusable replica
+    holders: tuple[int, ...]  # servers, up or expected back, that hold or may hold a good replica
 
 
 class CopyOrder(NamedTuple):
-    """Make a copy of a chunk on a server. ``replace``: in the place of a useless one."""
+    """An order to copy a chunk to a server. ``replace``: the copy replaces an unusable replica."""
 
     handle: int
     target: int
@@ -39,13 +40,15 @@ def need_of(
     is_expected_back: Callable[[Chunkserver], bool],
     listing: Sequence[Chunkserver] = (),
 ) -> UnderReplicated | None:
-    """What the chunk at ``version`` lacks, None when it lacks nothing.
+    """The replicas that the chunk at ``version`` lacks, or None if it lacks none.
 
-    ``is_expected_back`` says which servers that are down will soon be up again: no copy is made
-    while a restart would do. Nor while one of ``listing``, the servers that have not reported all
-    they hold, may turn out to have one. A copy is useless when it is stale, damaged, or was left
-    unclean by a crash of its machine while there are clean ones. But where all are damaged, one is
-    put together from them, and then replaces the others.
+    ``is_expected_back`` identifies the servers that are down but will return soon: no replica is
+    created if a restart would restore it. Nor is one created while a server in ``listing``, whose
+    report is incomplete, may turn out to hold it.
+
+    A replica is unusable if it is stale or damaged, or if a crash left it unclean and clean
+    replicas exist. If all replicas are damaged, a new one is assembled from them and then replaces
+    them.
     """
     current = [
         server
@@ -78,7 +81,8 @@ def due_need(
     wanted: int,
     is_expected_back: Callable[[Chunkserver], bool],
 ) -> UnderReplicated | None:
-    """What the chunk lacks even if all servers return that are expected to, or are in maintenance.
+    """The replicas that the chunk lacks even if all servers return that are expected back or in
+    maintenance.
 
     A server in maintenance that has not registered with this leader may hold any chunk.
     """
@@ -104,9 +108,9 @@ def next_copies(
     parallel_per_server: int,
     below: Callable[[int], int],
 ) -> list[CopyOrder]:
-    """The copies to begin now. ``running``: how many are being made on each server.
+    """The copies to start now. ``running``: the number of copies in progress on each server.
 
-    A chunk without any good copy cannot be copied; the caller reports it.
+    A chunk without a good replica cannot be copied; the caller reports it.
     """
     load = dict(running)
     orders: list[CopyOrder] = []

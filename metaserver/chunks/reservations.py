@@ -1,9 +1,10 @@
-"""Chunks that sessions may write before they are part of a file: which handle is for which place.
+"""Tracks reserved chunks, which a session may write before they are part of a file.
 
-In the leader's memory only; sessions claim theirs again after a failover. Each session has chunks
-of its own. A writer that makes a small file large copies its inline bytes into the chunk, and in
-one that another session has committed meanwhile they would replace newer bytes. The first session
-that commits has made the chunk; the others get LAYOUT_CHANGED and write into that one.
+Reservations are held in the leader's memory only; sessions reclaim theirs after a failover.
+Sessions never share a reserved chunk: a writer that grows a small file copies its inline data into
+the chunk, which would overwrite newer data if another session had committed that chunk meanwhile.
+The first session to commit creates the chunk; the others get LAYOUT_CHANGED and write to that
+chunk.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,25 +25,26 @@ class Reservation:
         self.volume = volume
         """The volume of the file."""
         self.version = 0
-        """The version that was last granted; 0: not known, as it was claimed again."""
+        """The last granted version; 0 if unknown because the reservation was reclaimed."""
         self.servers: tuple[int, ...] = ()
         """The servers that were named in the grant."""
         self.claimed = False
-        """Whether it is from an earlier leader, and may have been written."""
+        """Whether the reservation was reclaimed from an earlier leader, so its chunk may be
+        written."""
 
 
 class Reservations:
-    """All reservations, by place, by handle and by session."""
+    """All reservations, indexed by chunk map slot, by handle and by session."""
 
     def __init__(self, dropped: Callable[[int], None] = lambda handle: None) -> None:
-        """``dropped`` gets each handle whose reservation is void."""
+        """``dropped`` is called with the handle of each dropped reservation."""
         self._dropped = dropped
         self._by_place: dict[tuple[int, int], dict[int, Reservation]] = {}
         self._by_handle: dict[int, Reservation] = {}
         self._by_session: dict[int, set[int]] = {}
 
     def at(self, session: int, inode: int, index: int) -> Reservation | None:
-        """The reservation of a session for that place."""
+        """The session's reservation for this chunk map slot."""
         return self._by_place.get((inode, index), {}).get(session)
 
     def of(self, handle: int) -> Reservation | None:
@@ -57,7 +59,7 @@ class Reservations:
     def reserve(
         self, session: int, inode: int, index: int, handle: int, volume: int = ROOT
     ) -> Reservation:
-        """Reserve a handle that is not in use, for a place where the session has none yet."""
+        """Reserve an unused handle for a chunk map slot where the session has no reservation."""
         assert handle not in self._by_handle, f"chunk {handle} is reserved already"
         sessions = self._by_place.setdefault((inode, index), {})
         assert session not in sessions, f"session {session} has chunk {index} of inode {inode}"
@@ -67,7 +69,7 @@ class Reservations:
         return found
 
     def drop(self, handle: int) -> None:
-        """The reservation is void."""
+        """Drop the reservation of a handle, if any."""
         found = self._by_handle.pop(handle, None)
         if found is None:
             return
@@ -79,18 +81,18 @@ class Reservations:
         self._dropped(handle)
 
     def drop_at(self, inode: int, index: int) -> list[int]:
-        """The file has a chunk there, so all reservations for the place are void; their handles."""
+        """Drop all reservations for a chunk map slot that is now filled. Return their handles."""
         sessions = self._by_place.get((inode, index), {})
         return self._drop_all(found.handle for found in sessions.values())
 
     def end(self, session: int) -> list[int]:
-        """The session is over; the handles that it had reserved."""
+        """Drop the reservations of an ended session. Return their handles."""
         dropped = self._drop_all(self._by_session.get(session, ()))
         self._by_session.pop(session, None)
         return dropped
 
     def keep_only(self, session: int, handles: Iterable[int]) -> list[int]:
-        """The session has reserved only these; the handles of the others, which are void."""
+        """Drop the session's reservations other than ``handles``. Return the dropped handles."""
         return self._drop_all(self._by_session.get(session, set()).difference(handles))
 
     def _drop_all(self, handles: Iterable[int]) -> list[int]:

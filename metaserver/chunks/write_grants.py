@@ -1,9 +1,9 @@
-"""Write grants: at which version, and on which servers in which order, a chunk may be written.
+"""Issues write grants: the version at which a chunk may be written, and its chain of servers.
 
-GFS section 3.1. A new version is taken by every reachable replica, *then* logged, *then* given to a
-client. A grant is valid until a replica fails or disconnects; the next one leaves out the servers
-that were reported as failed. To copy a chunk it is locked with ``exclusively``: no grant is made
-meanwhile.
+See GFS section 3.1. A new version is first accepted by every reachable replica, *then* logged,
+*then* given to a client. A grant is valid until a replica fails or disconnects; the next grant
+omits the servers that were reported as failed. A chunk is locked with ``exclusively`` while it is
+copied, which blocks new grants.
 """
 
 import logging
@@ -33,20 +33,20 @@ from .reservations import Reservation, Reservations
 
 GRANTS_REMEMBERED = 100_000
 ATTEMPTS = 3
-"""How often a grant is made again that a truncation has overtaken."""
+"""The number of attempts at a grant that concurrent truncations invalidate."""
 FULL_ATTEMPTS = 4
-"""After so many grants that failed on full servers, the client is told NO_SPACE."""
+"""The number of grants that may fail on full servers before the client gets NO_SPACE."""
 
 log = logging.getLogger(__name__)
 
 
 class Grant(NamedTuple):
-    """The first server is the primary, the order of the rest is the chain."""
+    """A write grant. The first server is the primary, and the others form the chain in order."""
 
     version: int
     servers: tuple[int, ...]
     fresh: bool = False
-    """Nobody has written the chunk: the first writer creates it."""
+    """Whether the chunk is still unwritten, so that the first writer creates it."""
 
 
 class Grants:
@@ -73,7 +73,7 @@ class Grants:
         self._replicas_min = replicas_min
         self._grants: dict[int, Grant] = {}
         self._users: dict[int, set[int]] = {}
-        """By chunk, the sessions that may write at its grant."""
+        """By chunk, the sessions that may write under its grant."""
         self._by_server: dict[int, set[int]] = {}
         """By server, the chunks whose grant names it."""
         self._failed: dict[int, set[int]] = {}
@@ -81,34 +81,34 @@ class Grants:
         self._refused_as_full: dict[int, int] = {}
         """By chunk, how many attempts since the last grant have failed on a full server."""
         self._taken: dict[int, int] = {}
-        """By chunk without a grant, the newest version that replicas were asked to take."""
+        """By chunk without a grant, the newest version that was sent to its replicas."""
         self._locked: dict[int, trio.Event] = {}
         self._floor = 0
-        """Grants at this version or an older one are not valid any more."""
+        """Grants at or below this version are invalid."""
         self._paused: trio.Event | None = None
         self._pauses = 0
         self.copy_on_write: Callable[[int], Awaitable[Grant]]
-        """Makes a copy of a chunk that a snapshot has: see `copy_on_write.py`."""
+        """Clones a chunk that belongs to a snapshot: see `copy_on_write.py`."""
 
     def wanted(self, handle: int) -> int:
-        """How many copies a chunk should have, by its volume."""
+        """The replica count of the chunk's volume."""
         chunk, reservation = self._state.chunk(handle), self._reservations.of(handle)
         if chunk is not None:
             return self._state.copies_in(chunk.volume)
         return self._state.copies_in(ROOT if reservation is None else reservation.volume)
 
     def minimum(self, handle: int) -> int:
-        """How many copies a write needs."""
+        """The number of replicas that a write needs."""
         return min(self.wanted(handle), self._replicas_min)
 
     # --- valid grants ------------------------------------------------------------------------
 
     def known(self, handle: int) -> Grant | None:
-        """The grant that is valid; None when a new one must be made."""
+        """The valid grant of a chunk, or None if a new grant is needed."""
         return None if handle in self._locked or self.is_paused else self._valid(handle)
 
     def is_busy(self, handle: int) -> bool:
-        """Whether a grant or a copy of the chunk is being made."""
+        """Whether a grant or a copy of the chunk is in progress."""
         return handle in self._locked
 
     def _valid(self, handle: int) -> Grant | None:
@@ -123,16 +123,19 @@ class Grants:
         return grant
 
     def failed(self, handle: int, version: int, servers: Iterable[int]) -> None:
-        """A write or sync at ``version`` has failed there: the grant ends, unless it is a newer
-        one. When replicas have taken a newer version, that was the reason, and they are well."""
+        """Handle a write or sync at ``version`` that failed on these servers.
+
+        The grant ends unless it is newer than ``version``. If the replicas have accepted a newer
+        version, that caused the failure, and the servers are healthy.
+        """
         if version <= self._floor:
-            self.forget(handle)  # its servers have only refused it
+            self.forget(handle)  # the servers only refused an invalidated grant
         elif version >= self._version_of(handle):
             self._failed.setdefault(handle, set()).update(servers)
             self.forget(handle)
 
     def _version_of(self, handle: int) -> int:
-        """The version at which a chunk is written now, as far as is known."""
+        """The latest known version at which a chunk is written."""
         if (grant := self._grants.get(handle)) is not None:
             return grant.version
         if (taken := self._taken.get(handle)) is not None:
@@ -143,7 +146,7 @@ class Grants:
         return 0 if chunk is None else chunk.version
 
     def forget(self, handle: int) -> None:
-        """Make a new grant before the next write."""
+        """End the grant of a chunk, so that the next write needs a new one."""
         grant = self._grants.pop(handle, None)
         if grant is not None:
             self._users.pop(handle, None)
@@ -151,22 +154,22 @@ class Grants:
                 self._by_server[server].discard(handle)
 
     def forget_server(self, server: int) -> None:
-        """The server is down, or came back: grants that name it end."""
+        """End the grants that name a server that went down or has returned."""
         for handle in list(self._by_server.get(server, ())):
             self.forget(handle)
 
     def used(self, handle: int, session: int) -> None:
-        """The session may write at the grant of this chunk."""
+        """Record that the session may write under the grant of this chunk."""
         if handle in self._grants:
             self._users.setdefault(handle, set()).add(session)
 
     def forget_session(self, session: int) -> None:
-        """The session has expired: what it wrote and did not commit goes with the next grant."""
+        """End the grants of an expired session. The next grants discard its uncommitted writes."""
         for handle in [handle for handle, users in self._users.items() if session in users]:
             self.forget(handle)
 
     def dropped(self, handle: int) -> None:
-        """The chunk is gone for good."""
+        """Forget a chunk that is permanently deleted."""
         self.forget(handle)
         self._taken.pop(handle, None)
         self._failed.pop(handle, None)
@@ -174,7 +177,7 @@ class Grants:
         self.replicas.dropped(handle)
 
     def given(self, handle: int, grant: Grant) -> Grant:
-        """This grant is valid from now on."""
+        """Record a grant as valid, and return it."""
         self._remember(handle, grant)
         return grant
 
@@ -189,17 +192,17 @@ class Grants:
         for server in grant.servers:
             self._by_server.setdefault(server, set()).add(handle)
 
-    # --- while a snapshot is made ------------------------------------------------------------
+    # --- during snapshot creation ------------------------------------------------------------
 
     @property
     def is_paused(self) -> bool:
-        """Whether no client gets a grant at the moment."""
+        """Whether grants to clients are suspended."""
         return self._paused is not None
 
     @contextmanager
     def paused(self) -> Iterator[ChunkVersion]:
-        """Meanwhile no client gets a grant, and those that clients have end. The answer is a
-        version that all of these are below. Pauses may overlap."""
+        """Suspend new grants and end the existing ones. Yields a version above all existing grants.
+        Pauses may overlap."""
         resumed = self._paused = trio.Event() if self._paused is None else self._paused
         self._pauses += 1
         try:
@@ -215,7 +218,7 @@ class Grants:
 
     @asynccontextmanager
     async def exclusively(self, handle: int) -> AsyncIterator[None]:
-        """Lock the chunk: meanwhile no other grant of it is made or given to a client."""
+        """Lock the chunk, so that no other grant of it is created or given to a client."""
         while (other := self._locked.get(handle)) is not None:
             await other.wait()
         mine = self._locked[handle] = trio.Event()
@@ -226,11 +229,11 @@ class Grants:
             mine.set()
 
     async def obtain(self, handle: int) -> Grant:
-        """The grant of a chunk that is part of a file or reserved. Callers that wait together share
-        it.
+        """Get or create the grant of a chunk that is in a file or reserved. Concurrent callers
+        share the grant.
 
-        UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED when the chunk is gone,
-        NO_SPACE when too few servers have space for it.
+        Raises UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED if the chunk is
+        deleted, and NO_SPACE if too few servers have space for it.
         """
         while self._paused is not None:
             await self._paused.wait()
@@ -245,12 +248,12 @@ class Grants:
                 if grant is not None:
                     self._remember(handle, grant)
                     return grant
-        raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} is truncated again and again")
+        raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} keeps being truncated: try again")
 
     # --- chunks that do not exist yet --------------------------------------------------------
 
     def place_fresh(self, reservation: Reservation) -> Grant:
-        """Choose the servers of a chunk that nobody has written yet."""
+        """Choose the servers of a reserved chunk that is still unwritten."""
         grant = self._place(reservation.handle)
         reservation.version, reservation.servers = grant.version, grant.servers
         self._remember(reservation.handle, grant)
@@ -260,21 +263,21 @@ class Grants:
         servers = self._choose(handle, self._failed.pop(handle, set()))
         grant = Grant(self._versions.next(), tuple(servers), fresh=True)
         for server in servers:
-            # No report follows when the chunk is created. A server that has none says so when
-            # asked.
+            # Servers do not report a newly created chunk. A server that lacks it replies NO_CHUNK
+            # to the next request.
             self._servers.holds(server, handle, Replica(grant.version, clean=True))
         return grant
 
     def is_lost(self, handle: int) -> bool:
-        """Whether all servers of the cluster are up and none has a copy.
+        """Whether all chunkservers are up and none has a replica.
 
-        That happens to a chunk that was never synced when its machines lose power.
+        This happens to a chunk that was never synced if its machines lose power.
         """
         return not self._servers.holders(handle) and self.have_all_reported()
 
     def have_all_reported(self) -> bool:
-        """Whether all chunkservers of the cluster are up and have reported what they hold. A failed
-        disk has not."""
+        """Whether all chunkservers are up and have reported their chunks. A failed disk counts as
+        unreported."""
         if any(server.has_failed_disk for server in self._servers.all()):
             return False
         known = {record.server for record in self._state.servers() if record.role == CHUNKSERVER}
@@ -298,23 +301,23 @@ class Grants:
             )
         raise TideError(
             Code.NO_SPACE,
-            f"{len(chosen)} of {len(up)} chunkservers have room for a chunk, a write needs"
+            f"{len(chosen)} of {len(up)} chunkservers have space for a chunk, a write needs"
             f" {minimum}: delete something, or add disks or servers",
         )
 
     # --- new grants --------------------------------------------------------------------------
 
     async def _make(self, handle: int) -> Grant | None:
-        """One attempt; None when a truncation has overtaken it."""
+        """Attempt one grant. Return None if a concurrent truncation has invalidated it."""
         await self._cut_tail(handle)
         chunk = self._state.chunk(handle)
         reservation = self._reservations.of(handle)
         if chunk is None and reservation is None:
-            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone")
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
         cut = self._state.cut_of(handle)
         if chunk is not None and self.is_lost(handle) and not await self._is_found(chunk, handle):
             return await self._make_lost(handle, chunk.cut)
-        version = self._next_version(handle)  # above the one of a search
+        version = self._next_version(handle)  # above the version that a search has used
         if chunk is not None:
             candidates = [server.server for server in self._servers.good(handle, chunk.version)]
             version_min = chunk.version
@@ -325,7 +328,7 @@ class Grants:
         accepted, absent, outdated = await self._take(request, candidates)
         if reservation is not None and chunk is None and not accepted:
             if not (absent or outdated or not (candidates or reservation.servers)):
-                raise self._too_few(handle, 0)  # a server that does not answer may have it
+                raise self._too_few(handle, 0)  # a server that does not reply may have the chunk
             await self.replicas.delete(handle, version_min - 1, outdated)
             return self.place_fresh(reservation)
         if chunk is not None and chunk.in_doubt:
@@ -338,33 +341,33 @@ class Grants:
         turn = handle % len(accepted)
         grant = Grant(version, tuple(accepted[turn:] + accepted[:turn]))
         if reservation is not None:
-            # Before the entry: a Commit that is proposed behind it is given this version.
+            # Set before the entry is logged: a Commit proposed after it is given this version.
             reservation.version, reservation.servers = grant.version, grant.servers
         return grant if await self._log(request) else None
 
     async def _leave_unanswered_behind(
         self, request: SetVersion, accepted: list[int]
     ) -> tuple[SetVersion, list[int]]:
-        """All servers that have a version must have what is written at it. So when another server
-        may have taken it without an answer, these take the next one."""
+        """Advance the version until no unresponsive server can have it. Every server at a version
+        must have all writes at that version."""
         while accepted and self.replicas.may_be_elsewhere(request.handle, request.version):
             request = replace(request, version_min=request.version, version=self._versions.next())
             accepted = (await self.replicas.ask(request, accepted)).accepted
         return request, accepted
 
     async def _cut_tail(self, handle: int) -> None:
-        """Bytes behind the end of the file are dropped with the grant: they were written and not
-        committed, perhaps by a client that is dead. That is logged first, so that a Commit of them
-        fails from then on."""
+        """Have the grant discard the data beyond the end of the file, which was written but not
+        committed, perhaps by a dead client. The truncation is logged first, so that a later Commit
+        of that data fails."""
         chunk = self._state.chunk(handle)
         if chunk is not None and chunk.cut == NO_CUT and self._state.has_end_of_file(handle):
             await self._driver.perform(CutTail(handle))
 
     async def search(self, handle: int) -> bool:
-        """Ask all servers for a chunk that none has reported; whether all have answered. Then the
-        chunk is lost, unless it was found.
+        """Query all servers for a chunk that none has reported. Return whether the result is
+        conclusive: the chunk is then either found or lost.
 
-        A chunk is not reported if it was created after its server's report.
+        A chunk is unreported if it was created after its server's report.
         """
         async with self.exclusively(handle):
             chunk = self._state.chunk(handle)
@@ -376,8 +379,8 @@ class Grants:
         return True
 
     async def _is_found(self, chunk: ChunkRecord, handle: int) -> bool:
-        """Whether a server has a chunk that none has reported. UNAVAILABLE when that is not known:
-        a server that does not answer may have it."""
+        """Whether a server has a chunk that none has reported. Raises UNAVAILABLE if a server that
+        does not reply may have it."""
         request = SetVersion(handle, chunk.version, self._versions.next(), NO_CUT)
         up = [server.server for server in self._servers.up()]
         taken = await self.replicas.ask(request, up, quietly=True)
@@ -386,36 +389,35 @@ class Grants:
         return bool(taken.accepted)
 
     async def _make_lost(self, handle: int, cut: int) -> Grant | None:
-        """Create a lost chunk again, with zeros wherever nobody writes."""
+        """Recreate a lost chunk. It reads as zeros wherever it is not written again."""
         grant = self._place(handle)
         log.warning("%s is lost: no server has it any more. It is created again", name_of(handle))
         request = SetVersion(handle, 0, grant.version, cut)
         return grant if await self._log(request) else None
 
     def made(self, handle: int) -> None:
-        """The chunk was written."""
+        """Record that the chunk has been written, so that its grant is not fresh."""
         grant = self._grants.get(handle)
         if grant is not None and grant.fresh:
             self._grants[handle] = grant._replace(fresh=False)
 
     async def _log(self, request: SetVersion) -> bool:
-        """Put the grant into the log; whether no truncation has overtaken it."""
+        """Log the grant. Return False if a concurrent truncation has invalidated it."""
         handle = request.handle
         try:
             await self._driver.perform(GrantChunk(handle, request.version, request.cut))
         except TideError as error:
             if error.code is Code.NO_CHUNK and handle in self._reservations:
-                return True  # nobody committed it yet
+                return True  # the chunk is not committed yet
             if error.code is Code.NO_CHUNK:
-                raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is gone") from None
+                raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted") from None
             raise
-        self._servers.changed.add(handle)  # replicas that have not taken it are stale by now
+        self._servers.changed.add(handle)  # replicas without this version are now stale
         chunk = self._state.chunk(handle)
         return chunk is None or (chunk.cut == NO_CUT and chunk.cut_version < request.version)
 
     def _candidates_of(self, reservation: Reservation) -> tuple[list[int], int]:
-        """The servers that may hold an uncommitted chunk, and the version from which on it is
-        good."""
+        """The servers that may hold an uncommitted chunk, and its lowest valid version."""
         holders = [s for s in self._servers.holders(reservation.handle) if s.connected]
         handle = reservation.handle
         version_min = reservation.version or max(
@@ -426,10 +428,11 @@ class Grants:
         return sorted(found | named), version_min
 
     async def _take(self, request: SetVersion, candidates: Sequence[int]) -> VersionOutcome:
-        """Have replicas take the version.
+        """Set the version on enough replicas for a write.
 
-        First those that were not reported as failed. Then new copies on other servers. If that is
-        not enough, those that have failed: whatever they have missed was never acknowledged.
+        Replicas that were not reported as failed come first, then new replicas on other servers.
+        The failed replicas are the last resort: the writes that they missed were never
+        acknowledged.
         """
         failed, minimum = self._failed.get(request.handle, set()), self.minimum(request.handle)
         taken = await self.replicas.ask(request, [s for s in candidates if s not in failed])
@@ -448,16 +451,17 @@ class Grants:
         return taken
 
     def _next_version(self, handle: int) -> ChunkVersion:
-        """The version that replicas are asked to take next."""
+        """Allocate and record the next version to send to the replicas."""
         if len(self._taken) >= GRANTS_REMEMBERED:
             del self._taken[next(iter(self._taken))]
         self._taken[handle] = version = self._versions.next()
         return version
 
     async def fence(self, handle: int, version_min: int) -> tuple[ChunkVersion, list[int]]:
-        """Have all good replicas of a chunk that is locked take a new version.
+        """Give all good replicas of a locked chunk a new version. Return it and the servers that
+        have it.
 
-        So old layouts cannot write it any more: a chain acknowledges nothing if one of its servers
+        Old layouts then cannot write the chunk: a chain acknowledges nothing if one of its servers
         has a newer version. The version need not be logged, and replicas that are down stay good.
         """
         self.forget(handle)
@@ -469,8 +473,8 @@ class Grants:
     async def _copy_elsewhere(
         self, request: SetVersion, taken: VersionOutcome, candidates: Sequence[int]
     ) -> list[int]:
-        """Make as many new copies as a write needs of a chunk that has too few. A server that has a
-        copy and is no candidate, or has said that it is outdated, may have it replaced."""
+        """Create the replicas that a write still needs. A target's existing replica may be replaced
+        if the server is not a candidate or has reported the replica as stale."""
         sources = taken.accepted
         count = self.minimum(request.handle) - len(sources)
         kept = set(candidates) - set(taken.outdated) - set(taken.absent)
@@ -482,15 +486,15 @@ class Grants:
         return await self.replicas.copy(request.handle, request.version, sources, targets)
 
     def check_enough(self, handle: int, count: int) -> None:
-        """UNAVAILABLE when so many copies are too few to be written; NO_SPACE if full servers are
-        the cause."""
+        """Raise UNAVAILABLE if ``count`` replicas are too few for a write, or NO_SPACE if full
+        servers are the cause."""
         if count < self.minimum(handle):
             raise self._too_few(handle, count)
         self._refused_as_full.pop(handle, None)
 
     def _too_few(self, handle: int, count: int) -> TideError:
         detail = (
-            f"{count} copies of {name_of(handle)} can be written at the moment, a write needs"
+            f"{count} replicas of {name_of(handle)} can be written at the moment, a write needs"
             f" {self.minimum(handle)}"
         )
         if self.replicas.was_refused_as_full(handle):
@@ -502,7 +506,8 @@ class Grants:
         return TideError(Code.UNAVAILABLE, detail)
 
     def _lacks_space_for_copies(self, handle: int) -> bool:
-        """Whether a chunk has too few replicas, no server is to return, and the others are full."""
+        """Whether a chunk has too few replicas, all servers are up, and the other servers are
+        full."""
         chunk = self._state.chunk(handle)
         if chunk is None or not self.have_all_reported():
             return False
@@ -513,7 +518,7 @@ class Grants:
 
 
 def candidate_of(server: Chunkserver) -> Candidate:
-    """A chunkserver, for placement."""
+    """Describe a chunkserver as a placement candidate."""
     return Candidate(
         server.server,
         server.place.host,

@@ -1,1 +1,1 @@
-"""The loop around Raft: proposals, read index, reconfiguration, checkpoints."""
+"""The loop that drives Raft: proposals, read index, reconfiguration, checkpoints."""

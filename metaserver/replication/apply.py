@@ -1,4 +1,4 @@
-"""Applies committed entries to the state, in slices, and commits its working copy now and then."""
+"""Applies committed entries to the state in slices, and periodically commits its working copy."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -17,15 +17,15 @@ from ..storage.store import Store
 from .log_tail import LogTail
 
 SLICE_ENTRIES = 256
-"""At most so many are applied before messages are read again: a member that has much to catch up
-with must not look dead."""
+"""The most entries to apply before reading messages again, so that a member with a long backlog
+does not appear dead."""
 SLICE_NS = 10 * 10**6
-"""And no further one after this time: an entry that deletes many chunks takes as long as most
-slices."""
+"""The time after which a slice ends: one entry that deletes many chunks takes as long as a typical
+slice."""
 COMMIT_ENTRIES = 2_000
-"""After so many applied entries the working copy is committed, even within a slice."""
+"""The number of applied entries after which the working copy is committed, even within a slice."""
 COMMIT_IDLE_MS = 200
-"""And so long after the first entry that is not committed to it, whatever happens."""
+"""The longest time for which an applied entry stays uncommitted in the working copy."""
 
 log = logging.getLogger(__name__)
 
@@ -43,8 +43,8 @@ class Applier:
         answer: Callable[[int, Message | TideError], None],
         follow: Callable[[int, Sequence[Effect]], None],
     ) -> None:
-        """``answer`` gets the index of each entry and its reply. Before that ``follow`` gets the
-        term of the entry and its effects, if it has any."""
+        """``answer`` is called with the index and the reply of each entry. If the entry has
+        effects, ``follow`` is called first, with its term and the effects."""
         self.store = store
         self.state = state
         self._log = oplog
@@ -57,9 +57,9 @@ class Applier:
         self._uncommitted = 0
         self._some_uncommitted = trio.Event()
         self.applied_count = 0
-        """Entries since the start."""
+        """The number of entries applied since the process started."""
         self.replaced_count = 0
-        """How often the state was replaced since the start."""
+        """How often the state was replaced since the process started."""
 
     @property
     def applied_index(self) -> int:
@@ -67,15 +67,15 @@ class Applier:
 
     @property
     def is_behind(self) -> bool:
-        """Whether there is something to apply."""
+        """Whether committed entries remain to be applied."""
         return self.state.totals.applied_index < self._committed_index
 
     def committed(self, index: int) -> None:
-        """Entries up to ``index`` are committed, and in the log."""
+        """Record that the entries up to ``index`` are committed and in the log."""
         self._committed_index = max(self._committed_index, index)
 
     async def apply_slice(self) -> None:
-        """Apply what is committed, or as much of it as may be done at once."""
+        """Apply the committed entries, up to the limits of one slice."""
         first = self.applied_index + 1
         last = min(self._committed_index, first + SLICE_ENTRIES - 1)
         if first > last:
@@ -89,7 +89,7 @@ class Applier:
                 break
 
     def _apply(self, record: Record) -> None:
-        # From the bytes, as at a replay: what was logged is what is applied.
+        # Decode the logged bytes, as a replay does, so that exactly what was logged is applied.
         entry = entry_of(record, self.state.totals.time_ns)
         assert entry.index == record.index, (entry.index, record.index)
         self._half_applied = True
@@ -105,7 +105,7 @@ class Applier:
             self._some_uncommitted.set()
 
     def replace(self, store: Store, state: State) -> None:
-        """Continue with these, of which all is committed. The old store is closed."""
+        """Close the old store, and continue with this fully committed store and state."""
         self.store.close()
         self.store, self.state = store, state
         self.replaced_count += 1
@@ -113,9 +113,10 @@ class Applier:
         self.committed(state.totals.applied_index)
 
     def commit(self) -> None:
-        """Let the working copy keep what was applied. A failure loses nothing: the log has it."""
+        """Commit the applied entries to the working copy. A failure loses nothing: they are
+        logged."""
         if self._half_applied:
-            return  # an entry could not be applied to its end: this process is about to end
+            return  # an entry was only partly applied, and the process is about to exit
         try:
             self.store.commit()
         except TideError as error:
@@ -123,7 +124,7 @@ class Applier:
         self._uncommitted = 0
 
     async def keep_committing(self) -> None:
-        """For ever."""
+        """Commit the working copy shortly after each change, until cancelled."""
         while True:
             await self._some_uncommitted.wait()
             self._some_uncommitted = trio.Event()

@@ -1,7 +1,8 @@
-"""Makes checkpoints while the server serves, and drops the log that they replace.
+"""Creates checkpoints in the background, and truncates the log that they replace.
 
-A copy of the whole state costs in proportion to all that is stored. So the next one is made when
-the log has become as long as a part of it, and until then the changes are added to the last one.
+The cost of a full copy is proportional to the size of the state. So the next full copy is made only
+when the log has reached a fraction of that size; until then the changes are appended to the last
+checkpoint.
 """
 
 import logging
@@ -18,15 +19,16 @@ from .driver import Driver
 
 RETRY_MS = 10_000
 COPY_BYTES_FOR_LOG = 2
-"""The state is copied again when the log behind its copy has a byte for so many of the state."""
+"""A new full copy is due when the log since the last one exceeds the state's size divided by
+this."""
 HELD_MAX = 10
-"""For a member that is being sent a snapshot the log is kept for at most so many checkpoints."""
+"""The most checkpoint intervals for which the log is retained for the receiver of a snapshot."""
 
 log = logging.getLogger(__name__)
 
 
 class Checkpointer:
-    """Makes a checkpoint whenever the log since the last one is long enough."""
+    """Creates a checkpoint whenever the log since the last one is long enough."""
 
     def __init__(
         self,
@@ -37,10 +39,10 @@ class Checkpointer:
         server: int = 0,
         held_from: Callable[[], int | None] = lambda: None,
     ) -> None:
-        """``server``: this member, whose turn depends on its place among the others.
+        """``server``: this member. Its position among the voters staggers its checkpoints.
 
-        ``held_from``: from which record on other members need the log, beyond the checkpoints that
-        are kept; None: they do not.
+        ``held_from`` returns the first record that other members need, whatever the retained
+        checkpoints cover, or None.
         """
         self._checkpoints = recovered.checkpoints
         self._driver = driver
@@ -49,24 +51,25 @@ class Checkpointer:
         self._server = server
         self._held_from = held_from
         self.checkpoint_index = recovered.checkpoint_index
-        """Up to this entry the newest one has everything."""
+        """The last entry that the newest checkpoint covers."""
         self._copy_index = recovered.checkpoint_index
-        """The same without the changes that were added to it."""
+        """The last entry that its full copy covers, without the appended changes."""
         self.checkpoint_ns = 0
-        """When it was made or installed, wall clock; 0: before this start."""
+        """The wall time of its creation or installation; 0 if that was before the process
+        started."""
         self.problem = ""
-        """Why there is no newer checkpoint, though one is due."""
+        """Why a checkpoint that is due could not be created."""
         self.is_cramped = False
-        """Whether the disk has no room for as many checkpoints as are wanted."""
+        """Whether the disk lacks space for the usual number of checkpoints."""
         self._installed_count = 0
         self._needed_from = 0
-        """The first record that is in no checkpoint that is kept, as the log knows."""
+        """The first record that the retained checkpoints require, as last passed to the log."""
         self._once = Once(log)
         self._plan()
 
     def _plan(self) -> None:
-        """The members of a group take turns: else all their disks would be busy at the same
-        time."""
+        """Schedule the next checkpoint. Members are staggered, so that their disks are not all busy
+        at the same time."""
         voters = sorted(self._driver.core.configuration.voters)
         place = voters.index(self._server) if self._server in voters else 0
         every, turn = self._every_entries, place * self._every_entries // max(1, len(voters))
@@ -79,7 +82,7 @@ class Checkpointer:
         return self._is_due() or self._driver.installed_count > self._installed_count
 
     def _note_installed(self) -> None:
-        """A checkpoint that the leader has sent is the newest one of this member."""
+        """Record a checkpoint that was installed from the leader as the newest one."""
         if self._driver.installed_count > self._installed_count:
             self._installed_count = self._driver.installed_count
             self._copy_index = self._driver.state.totals.applied_index
@@ -92,7 +95,8 @@ class Checkpointer:
             self._plan()
 
     async def run(self) -> None:
-        """For ever. CORRUPT: the working copy has lost something, and this process must end."""
+        """Run until cancelled. Raises CORRUPT if the working copy has lost data; the process must
+        then exit."""
         self._plan()
         while True:
             with trio.move_on_after(SPACE_LOOK_MS / 1000):
@@ -113,14 +117,14 @@ class Checkpointer:
                 self._once.well("checkpoint", "checkpoints can be made again")
 
     def _is_nearly_full(self) -> bool:
-        """As ``SpaceGuard.nearly_full`` says to people."""
+        """The condition that ``SpaceGuard.nearly_full`` describes."""
         space = self._checkpoints.space()
         return space.spare_bytes < space.reserve_bytes
 
     async def _make_space(self) -> bool:
-        """Drop the older checkpoint, and the log behind it, before changes are refused. When they
-        are refused all the same, a new checkpoint can replace the rest of the log: whether one is
-        to be made."""
+        """Drop the older checkpoint and the log that it needs, before changes are refused for lack
+        of space. Return whether changes are refused nevertheless and a new checkpoint should
+        replace the rest of the log."""
         self.is_cramped = True
         needed_from = await self._checkpoints.drop_spare() + 1
         if needed_from > self._needed_from:
@@ -131,7 +135,8 @@ class Checkpointer:
         )
 
     async def _add_changes(self) -> bool:
-        """Add them to the newest checkpoint. False: a new one is to be made."""
+        """Append the changes to the newest checkpoint. Return False if a full copy is needed
+        instead."""
         store, space = self._driver.store, self._checkpoints.space()
         copy_bytes = store.copy_bytes()
         is_log_long = (
@@ -149,11 +154,11 @@ class Checkpointer:
         return True
 
     async def make_checkpoint(self) -> None:
-        """Make one of now. When this returns it is on stable storage, and the log is cut off behind
-        it.
+        """Create a checkpoint of the current state. On return it is durable, and the log is
+        truncated.
 
-        NO_SPACE: the disk has no room for it, and nothing was written. A copy that fails half way
-        would have filled the disk for everybody meanwhile.
+        Raises NO_SPACE, before writing anything, if the checkpoint does not fit: a copy that failed
+        halfway would have filled the disk for all its users.
         """
         await self._find_space()
         totals, store = self._driver.state.totals, self._driver.store
@@ -166,27 +171,27 @@ class Checkpointer:
         log.info("checkpoint at %d; the log is kept from %d on", index, needed_from)
 
     async def _find_space(self) -> None:
-        """Beside the state and its checkpoints, or in the place of the older one."""
+        """Ensure space for a new checkpoint, if necessary by dropping the older one."""
         needed_bytes = self._driver.store.copy_bytes()
         space = self._checkpoints.space()
-        # The log grows while the copy is made: so there should be some room left behind it.
+        # The log grows during the copy, so the reserve should remain free afterwards.
         self.is_cramped = space.spare_bytes < needed_bytes + space.reserve_bytes
         if not self.is_cramped:
             return
         self._shorten_log(await self._checkpoints.drop_spare() + 1)
         space = self._checkpoints.space()
-        # What gives room back may use the first half of the reserve: see ``free_space.py``.
+        # Work that frees space may use the first half of the reserve: see ``free_space.py``.
         missing_bytes = needed_bytes + space.reserve_bytes // 2 - space.free_bytes
         if missing_bytes > 0:
             raise TideError(
                 Code.NO_SPACE,
-                f"one takes {-(-needed_bytes // MIB)} MiB, and the disk with the metadata has"
-                f" {space.free_bytes // MIB} MiB left: free {-(-missing_bytes // MIB)} MiB on it,"
-                " or move the folder to a larger one",
+                f"a checkpoint takes {-(-needed_bytes // MIB)} MiB, and the disk with the metadata"
+                f" has {space.free_bytes // MIB} MiB left: free {-(-missing_bytes // MIB)} MiB on"
+                " it, or move the data directory to a larger disk",
             )
 
     def _shorten_log(self, needed_from: int) -> int:
-        """Drop what nobody needs; the first record that is kept."""
+        """Drop the unneeded prefix of the log. Return the first retained record."""
         self._needed_from = needed_from
         if (held_from := self._held_from()) is not None:
             oldest = self._driver.state.totals.applied_index - HELD_MAX * self._every_entries

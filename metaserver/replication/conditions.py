@@ -1,4 +1,4 @@
-"""Tasks that wait for something that only the loop around consensus brings about."""
+"""Lets tasks wait for conditions that only the Raft loop can make true."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,8 @@ Condition = Callable[[], bool]
 
 
 class Conditions:
-    """The loop ``check``s them after each turn: to ask costs less than to wake a task that asks."""
+    """Conditions that the loop evaluates after each iteration, which is cheaper than waking the
+    waiting tasks to do so."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[Condition, trio.Event]] = []

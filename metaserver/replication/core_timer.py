@@ -1,4 +1,4 @@
-"""Wakes the loop around consensus whenever the core's deadline has come."""
+"""Wakes the Raft loop whenever the core's deadline is reached."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ TICK_MIN_S = 1e-6
 
 
 class CoreTimer:
-    """``run`` it beside the loop, which ``arm``s it after each turn."""
+    """A task that runs beside the loop. The loop calls ``arm`` after each iteration."""
 
     def __init__(
         self, core: Core, clock: Clock, conditions: Conditions, wake: Callable[[], None]
@@ -25,7 +25,7 @@ class CoreTimer:
         self._sleep = trio.CancelScope()
 
     async def run(self) -> None:
-        """For ever."""
+        """Sleep until each deadline and wake the loop, until cancelled."""
         while True:
             deadline_ns = self._armed_ns = self._core.deadline_ns
             if deadline_ns is not None and deadline_ns <= elapsed_ns(self._clock):
@@ -39,13 +39,14 @@ class CoreTimer:
                 await trio.sleep(max(TICK_MIN_S, left_ns / 1e9))
 
     def arm(self) -> None:
-        """End the sleep if the deadline is earlier than it was. A later one, which comes with every
-        message, is found when the sleep is over."""
+        """Interrupt the sleep if the deadline has become earlier. A later deadline, which every
+        message causes, is picked up when the sleep ends."""
         deadline_ns = self._core.deadline_ns
         if deadline_ns is not None and (self._armed_ns is None or deadline_ns < self._armed_ns):
             self._armed_ns = deadline_ns
             self._sleep.cancel()
 
     async def _wait_for_change(self, deadline_ns: int) -> None:
-        """The next deadline may be due already when the turn ends, and needs another turn then."""
+        """Wait for a new deadline. It may already be due when the iteration ends, and then needs
+        another iteration."""
         await self._conditions.until(lambda: self._core.deadline_ns != deadline_ns)

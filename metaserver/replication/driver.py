@@ -1,6 +1,6 @@
-"""What a metaserver wants of its group: changes made, reads confirmed, members changed.
+"""The metaserver's interface to Raft: proposals, linearizable reads and membership changes.
 
-The loop in ``ready_loop.py`` does the work; nothing here calls the core but through that.
+The loop in ``ready_loop.py`` does the work; this module changes the core only through that loop.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RETRY_PERFORM_MS = 20
 
 
 class Driver:
-    """The part of one member in its group, as the rest of the metaserver knows it."""
+    """One member of the Raft group, as the rest of the metaserver uses it."""
 
     def __init__(
         self,
@@ -46,47 +46,48 @@ class Driver:
         timing: Timing,
         space: SpaceGuard | None = None,
     ) -> None:
-        """Takes over what was ``recovered``, and the file; ``close`` gives them back.
+        """Take ownership of ``recovered`` and ``hard_state``; ``close`` releases them.
 
-        ``space``: refuses changes before the disk is full. None: only the disk itself does.
+        ``space`` refuses changes before the disk is full. With None, only a full disk refuses them.
         """
         self.core = core
-        """To look at. Only the loop may call what changes it."""
+        """Read-only for callers: only the loop may change the core."""
         self.oplog = recovered.oplog
-        """To look at."""
+        """Read-only for callers."""
         self.space = space
         self.group_clock = GroupClock(clock)
         self.former_members: dict[int, tuple[bool, float]] = {}
-        """The members of replaced groups that this process has met: whether they have stopped, and
-        the time of the last contact (``fencing.py``)."""
+        """The members of replaced groups that this process has contacted: whether each has stopped,
+        and the time of the last contact (``fencing.py``)."""
         self.refused_keys: dict[tuple[str, int, bool], tuple[bytes, float]] = {}
-        """The last refused key and its time, by role, number, and whether the present authority has
+        """The last refused key and its time, by role, number, and whether the current authority has
         certified the key (``service/renewals.py``)."""
         self._stores = recovered.stores
         self._checkpoints = recovered.checkpoints
         self._clock = clock
         self._timeout_s = 2 * timing.election_min_ns / 1e9
-        """How long an election may take when all goes well."""
+        """The longest time that an election without failures takes."""
         self._loop = ReadyLoop(core, recovered, hard_state, clock, self.group_clock)
         self._applier = self._loop.applier
         self.deliver = self._loop.deliver
         self.drop_log_before = self._loop.drop_log_before
         self.leads = self._loop.leads
         self.until = self._loop.conditions.until
-        """Wait for a condition that only the loop brings about."""
+        """Wait for a condition that only the loop can make true."""
 
     async def run(self, send: Send = drop) -> None:
-        """Work for ever. A failing disk (other than a full one) ends it with that TideError.
+        """Run until cancelled. Raises the TideError of a disk failure, other than a full disk.
 
-        ``send`` gets the messages for other members, Appends with their records. It must not block.
+        ``send`` receives the messages for other members, Appends with their records. It must not
+        block.
         """
         await self._loop.run(send)
 
     def close(self) -> None:
-        """Give everything back, when ``run`` has ended."""
+        """Release all resources, after ``run`` has ended."""
         self._loop.close()
 
-    # --- what is known -----------------------------------------------------------------------
+    # --- queries -----------------------------------------------------------------------------
 
     @property
     def term(self) -> int:
@@ -94,28 +95,28 @@ class Driver:
 
     @property
     def state(self) -> State:
-        """As far as it is applied. A new object after a checkpoint was installed."""
+        """The applied state. Installing a checkpoint replaces the object."""
         return self._applier.state
 
     @property
     def store(self) -> Store:
-        """That of the state."""
+        """The store that holds the state."""
         return self._applier.store
 
     @property
     def applied_count(self) -> int:
-        """Entries that were applied since the start."""
+        """The number of entries applied since the process started."""
         return self._applier.applied_count
 
     @property
     def installed_count(self) -> int:
-        """Checkpoints of a leader that were installed since the start."""
+        """The number of checkpoints installed from a leader since the process started."""
         return self._applier.replaced_count
 
     def lease_holds(self) -> bool:
-        """Whether nobody else can lead, and the state has all that is committed, so that it answers
-        strong reads: a follower may have shown already what is committed and not yet applied here.
-        """
+        """Whether the leader lease holds and all committed entries are applied, so that the state
+        can answer linearizable reads. A follower may already have shown entries that are committed
+        but not yet applied locally."""
         return (
             elapsed_ns(self._clock) < self.core.lease_until_ns
             and self._applier.applied_index >= self.core.commit_index
@@ -123,15 +124,15 @@ class Driver:
         )
 
     def has_lease(self, term: int) -> bool:
-        """Whether this member leads ``term``, and nobody else can lead at the moment."""
+        """Whether this member leads ``term`` and holds the leader lease."""
         return self.core.term == term and self.lease_holds()
 
     # --- effects -----------------------------------------------------------------------------
 
     @contextmanager
     def effects_to(self, follow: Callable[[Sequence[Effect]], None]) -> Iterator[None]:
-        """While this lasts, ``follow`` gets what each applied entry of the term that this member
-        leads asks of the world, before its proposer is answered."""
+        """Within this context, pass the effects of each applied entry of the term that this member
+        leads to ``follow``, before the proposer gets the reply."""
         self._loop.follow = follow
         try:
             yield
@@ -148,18 +149,18 @@ class Driver:
         payload: Buffer = b"",
         origin: Origin = OWN,
     ) -> None:
-        """Put a change into the log; ``done`` is called once, in the driver's task.
+        """Propose a change. ``done`` is called once, in the driver's task.
 
-        NO_SPACE is raised at once when the disk has no room for it. ``done`` gets NOT_LEADER when
-        another member leads, or leads before the outcome of the change is known. To send it again
-        to that member, with the same origin, gets the answer.
+        Raises NO_SPACE immediately if the disk lacks space for the change. ``done`` gets NOT_LEADER
+        if another member leads, or becomes leader before the outcome is known. Resending the change
+        to that member with the same origin yields the reply.
         """
         if self.space is not None:
             self.space.check(request)
         self._loop.propose(Proposal(request, payload, origin, done))
 
     async def perform(self, request: Request[Any]) -> Message:
-        """Propose a change of the leader's own, and wait for its reply."""
+        """Propose a change on the leader's own behalf, and wait for its reply."""
         finished = trio.Event()
         outcome: list[Message | TideError] = []
 
@@ -176,7 +177,7 @@ class Driver:
     # --- members and leadership --------------------------------------------------------------
 
     async def _call(self, call: Callable[[int], None]) -> None:
-        """Have ``call`` done in the driver's task; its TideError is raised here."""
+        """Run ``call`` in the driver's task, and re-raise its TideError in the calling task."""
         finished = trio.Event()
         failed: list[TideError] = []
 
@@ -195,9 +196,10 @@ class Driver:
     async def change_members(
         self, voters: Sequence[int], learners: Sequence[int], places: Sequence[ServerPlace]
     ) -> None:
-        """As ``Core.change_members``; returns when it is committed, and joint no more.
+        """Call ``Core.change_members``, and wait until the final, non-joint configuration is
+        committed.
 
-        NOT_LEADER also when its outcome is not known.
+        NOT_LEADER is also raised if the outcome is unknown.
         """
         await self._call(lambda now_ns: self.core.change_members(voters, learners, places, now_ns))
         term = self.core.term
@@ -207,16 +209,17 @@ class Driver:
             raise self._loop.not_leader()
 
     def _is_settled(self) -> bool:
-        """Whether no change of members is under way."""
+        """Whether no membership change is in progress."""
         return (
             not self.core.configuration.voters_before
             and self.oplog.last_members_index <= self.core.commit_index
         )
 
     async def transfer(self, server: int) -> None:
-        """Have another voter lead, 0: the one that has most of the log. Returns when it does.
+        """Transfer the leadership to a voter (0: the voter with the longest log), and wait until it
+        leads.
 
-        UNAVAILABLE when it does not within the time of an election.
+        Raises UNAVAILABLE if it does not lead within the time of an election.
         """
         server = server or self._most_advanced()
         await self._call(lambda now_ns: self.core.transfer(server, now_ns))
@@ -226,11 +229,11 @@ class Driver:
         name = server_name(ServerId(server))
         raise TideError(
             Code.UNAVAILABLE,
-            f"metaserver {name} has not taken over; look at its status, and try again",
+            f"metaserver {name} has not taken over; check its status, and try again",
         )
 
     def _most_advanced(self) -> int:
-        """The other voter that has most of the log. NOT_LEADER, INVALID when there is none."""
+        """The other voter with the longest log. Raises NOT_LEADER, or INVALID if there is none."""
         if not self.leads():
             raise self._loop.not_leader()
         voters = self.core.configuration.voters
@@ -240,12 +243,13 @@ class Driver:
         return max(found, key=lambda one: found[one].match_index)
 
     async def wait_leading(self) -> int:
-        """Until this member leads and its state has all that earlier leaders answered: the term."""
+        """Wait until this member leads and has applied all entries of earlier terms. Return the
+        term."""
         await self.until(self._is_serving)
         return self._loop.leading_term
 
     async def wait_not_leading(self, term: int) -> None:
-        """Until this member does not lead that term (any more)."""
+        """Wait until this member does not lead ``term``."""
         await self.until(lambda: self._loop.leading_term != term)
 
     def _is_serving(self) -> bool:
@@ -255,10 +259,11 @@ class Driver:
     # --- reading -----------------------------------------------------------------------------
 
     async def confirm(self) -> None:
-        """Return when a strong read may be answered from ``state``: at once with the lease, else
-        when consensus has confirmed what must be applied before. Any member may ask.
+        """Wait until ``state`` may answer a linearizable read. Any member may call this.
 
-        NOT_LEADER or UNAVAILABLE when that takes longer than an election.
+        With the leader lease it returns immediately; otherwise it waits until the read index is
+        confirmed and applied. Raises NOT_LEADER or UNAVAILABLE if that takes longer than an
+        election.
         """
         if self.lease_holds():
             return
@@ -278,8 +283,8 @@ class Driver:
     # --- checkpoints -------------------------------------------------------------------------
 
     async def install(self, checkpoint: Checkpoint) -> None:
-        """Let a checkpoint that was received take the place of state and log. Nothing happens when
-        this member knows as much already."""
+        """Replace the state and the log with a received checkpoint, unless this member is already
+        as far."""
         manifest = checkpoint.manifest
         if self.core.wants_snapshot(manifest.index, manifest.term):
             store = await self._stores.open_copy(checkpoint.state_path)
@@ -290,12 +295,14 @@ class Driver:
             )
 
     def commit(self) -> None:
-        """Let the working copy keep what was applied. A failure loses nothing: the log has it."""
+        """Commit the applied entries to the working copy. A failure loses nothing: they are
+        logged."""
         self._applier.commit()
 
 
 async def perform_with_retry(driver: Driver, request: Request[Any]) -> Message:
-    """``driver.perform``, repeated while the leadership is being handed over, which may fail."""
+    """Call ``driver.perform``, and retry during a leadership transfer, because the transfer may
+    fail."""
     while True:
         try:
             return await driver.perform(request)

@@ -1,9 +1,8 @@
-"""Keeps the members of a group that a recovery has replaced away from the new group, and stops
-them.
+"""Isolates and stops the members of a group that a recovery has replaced.
 
-The terms of the new group are far above those of the old one, so chunkservers and clients that have
-met the new group ignore the old one. An old member must never learn such a term through Raft: its
-group would then elect a leader above the fence. So its messages get no reply.
+The terms of the new group are far above those of the old group, so chunkservers and clients that
+have contacted the new group ignore the old one. An old member must never learn such a term through
+Raft, because its group would then elect a leader above the fence. So its messages get no reply.
 """
 
 import logging
@@ -31,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class Fencing:
-    """Both sides of the fence, for one member."""
+    """One member's part in fencing, whether it belongs to the new group or the old one."""
 
     def __init__(self, driver: Driver, transport: Transport, server: int) -> None:
         self._driver = driver
@@ -48,7 +47,8 @@ class Fencing:
         return self._driver.state.tables.recoveries.last
 
     async def wait_fenced(self) -> str:
-        """Return when this member belongs to a replaced group; the cause in words."""
+        """Wait until this member turns out to belong to a replaced group. Return the cause as
+        text."""
         await self._fenced.wait()
         return self._cause
 
@@ -59,7 +59,7 @@ class Fencing:
     # --- in the new group --------------------------------------------------------------------
 
     def check_greeting(self, peer: Peer) -> None:
-        """FENCED if the peer is a member of an earlier group."""
+        """Raise FENCED if the peer is a member of an earlier group."""
         recovery, server = self._recovery, peer.remote.server
         if recovery is None or peer.remote.role != METASERVER:
             return
@@ -68,7 +68,7 @@ class Fencing:
             raise TideError(Code.FENCED, _cause(self._server, recovery.term))
 
     def admits(self, envelope: Envelope) -> bool:
-        """Whether a message of Raft may be delivered."""
+        """Whether a Raft message may be delivered."""
         recovery = self._recovery
         if recovery is None or envelope.message.term >= recovery.term:
             return True
@@ -79,7 +79,7 @@ class Fencing:
         return False
 
     async def run(self, host: str) -> None:
-        """Tell each former member that runs. ``host``: this machine. For ever."""
+        """Notify each running former member, until cancelled. ``host`` is this machine."""
         while True:
             recovery = self._recovery
             if recovery is not None:
@@ -90,7 +90,8 @@ class Fencing:
             await trio.sleep(SEARCH_DURING_HOLD_S if is_held else SEARCH_LATER_S)
 
     async def _tell(self, place: ServerPlace, term: int, host: str) -> None:
-        """Whichever metaserver has the address is told: it may be an earlier restoration."""
+        """Notify whichever metaserver has a former member's address: it may belong to an earlier
+        restoration."""
         members = self._driver.core.configuration.places
         taken = {(one.host, address) for one in members for address in one.addresses}
         for address in place.addresses:

@@ -1,8 +1,8 @@
-"""The clocks of a member's machine, with a time of day that is corrected by a majority of members.
+"""The clocks of a member's machine, with the wall time corrected by a majority of the members.
 
-Members send their time of day in heartbeats and the answers to these. What a member has sent counts
-until it sends it anew, also when it is down. So of three, the two that are left know which is
-right.
+Members send their wall time in heartbeats and heartbeat replies. The last value from a member stays
+valid until the next one, even while the member is down. So if one of three members fails, the other
+two still know which clock is correct.
 """
 
 import logging
@@ -17,28 +17,28 @@ from ..raft.contract import Envelope
 from .clocks import Clocks, ahead_or_behind
 
 ROUNDS_KEPT = 20
-"""An answer that comes after so many more heartbeats says too little about the time."""
+"""A reply that arrives after this many later heartbeats is too imprecise to use."""
 
 log = logging.getLogger(__name__)
 
 
 class GroupClock:
-    """A ``Clock`` for the times of files."""
+    """A ``Clock`` for file timestamps."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._offsets: dict[int, int] = {}
-        """See ``clocks.py``; of all other members that ever sent their time."""
+        """The offset (see ``clocks.py``) of each other member that has sent its time."""
         self._sent_ns: dict[tuple[int, int], int] = {}
         """When the last rounds of heartbeats began, by term and round."""
         self._error_ns = 0
         self._once = Once(log)
 
-    # --- the others' clocks ------------------------------------------------------------------
+    # --- the clocks of other members ---------------------------------------------------------
 
     def tell(self, envelopes: Sequence[Envelope]) -> Sequence[Envelope]:
-        """The same messages, with the time of day in heartbeats and their answers. Send them
-        now."""
+        """Add the wall time to the heartbeats and heartbeat replies. Send the result
+        immediately."""
         return [self._dated(envelope) for envelope in envelopes]
 
     def _dated(self, envelope: Envelope) -> Envelope:
@@ -53,8 +53,8 @@ class GroupClock:
         return envelope._replace(message=dated)
 
     def hear(self, envelope: Envelope, now_ns: int) -> None:
-        """Take the time from a message. That of an answer is as of half way between its heartbeat
-        and now (Cristian's algorithm)."""
+        """Record the sender's time. The time in a reply is taken to be from halfway between its
+        heartbeat and now (Cristian's algorithm)."""
         message = envelope.message
         if isinstance(message, Heartbeat):
             sent_ns: int | None = now_ns
@@ -66,24 +66,24 @@ class GroupClock:
             self._offsets[envelope.sender] = message.wall_ns - (sent_ns + now_ns) // 2
 
     def clocks(self, configuration: Configuration, server: int) -> Clocks:
-        """The clocks of all members. This one is ``server``."""
+        """The clocks of all members. ``server`` is this member."""
         own = {server: self._clock.wall_ns() - elapsed_ns(self._clock)}
         return Clocks(configuration.voters, self._offsets | own)
 
-    # --- the time of day ---------------------------------------------------------------------
+    # --- wall time ---------------------------------------------------------------------------
 
     def compare(self, configuration: Configuration, server: int) -> None:
-        """Correct the time of day from now on, if necessary. When it is not known which clock is
-        right, this machine's is as good as any."""
+        """Update the correction of the wall time. If the correct time is unknown, the local clock
+        is used uncorrected."""
         if not self._offsets:
-            return  # nobody to compare with
+            return  # no other member has sent its time
         error_ns = self.clocks(configuration, server).error_ns(server)
         self._error_ns = error_ns or 0
         if error_ns:
             self._once.warn(
                 "clock",
-                "the clock of this machine is %s those of the other metaservers. Files get their"
-                " time; set the clock, for instance with timedatectl",
+                "the clock of this machine is %s those of the other metaservers. File timestamps"
+                " use the time of the majority; set the clock, for instance with timedatectl",
                 ahead_or_behind(error_ns),
             )
         elif error_ns == 0:

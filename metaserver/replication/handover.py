@@ -1,6 +1,7 @@
-"""A leader whose disk is nearly full hands over to a member that has more room, if there is one.
+"""Transfers the leadership from a member whose disk is nearly full to one with more space.
 
-It does so before it must refuse any change. If no disk of the group has room it stays the leader.
+The transfer happens before the leader must refuse any change. If no member has space, the leader
+stays.
 """
 
 import logging
@@ -20,9 +21,9 @@ log = logging.getLogger(__name__)
 
 
 def choose_successor(own: DiskSpace, spare_bytes: Mapping[int, int]) -> int:
-    """The member that is to lead instead of one with that room: the one with most; 0: none.
+    """The member with the most spare space if it should replace a leader with ``own``; otherwise 0.
 
-    It must have more by a whole reserve, or the leadership would go back and forth.
+    The successor must have a whole reserve more, or the leadership would oscillate.
     """
     if own.spare_bytes >= own.reserve_bytes:
         return 0
@@ -32,8 +33,8 @@ def choose_successor(own: DiskSpace, spare_bytes: Mapping[int, int]) -> int:
 
 
 class SpaceHandover:
-    """Looks at this machine's disk while this member leads. If it is nearly full it asks the
-    others."""
+    """Monitors the local disk while this member leads, and queries the others if it is nearly
+    full."""
 
     def __init__(self, transport: Connector, driver: Driver, server: int) -> None:
         self._transport = transport
@@ -41,7 +42,7 @@ class SpaceHandover:
         self._server = server
 
     async def run(self) -> None:
-        """For ever."""
+        """Check the disk periodically, until cancelled."""
         while True:
             await trio.sleep(SPACE_LOOK_MS / 1000)
             space = self._driver.space
@@ -55,14 +56,14 @@ class SpaceHandover:
         server = choose_successor(own, await self._spare_bytes())
         if not server:
             return
-        log.warning("the disk is nearly full: handing over to %s, which has room", name_of(server))
+        log.warning("the disk is nearly full: handing over to %s, which has space", name_of(server))
         try:
             await self._driver.transfer(server)
         except TideError as error:
             log.warning("not handed over yet: %s", error)
 
     async def _spare_bytes(self) -> dict[int, int]:
-        """How much room the other voters have, as far as they answer at once."""
+        """The spare space of each other voter that replies promptly."""
         found: dict[int, int] = {}
         with trio.move_on_after(MEMBER_ANSWER_TIMEOUT_MS / 1000):
             async with trio.open_nursery() as nursery:
@@ -75,11 +76,11 @@ class SpaceHandover:
         try:
             peer = await self._transport.reach(server)
         except TideError:
-            return  # the transport logs it
+            return  # the transport logs the failure
         try:
             status = await peer.call(GetMember(), timeout_ms=MEMBER_ANSWER_TIMEOUT_MS)
             found[server] = status.spare_bytes
         except TideError:
             return
         finally:
-            peer.close("it has said how much room it has")
+            peer.close("it has reported its free space")

@@ -1,8 +1,8 @@
-"""The last records of the log in memory, and the Appends that carry records to other members.
+"""Caches the end of the log in memory, and fills Appends with records for other members.
 
-The core says which records an Append carries. Recent ones are in memory. Older ones are read from
-the log in a task of their own for each receiver, so that no member waits for one that has fallen
-behind.
+The core determines which records an Append carries. Recent records are in memory. Older records are
+read from the log by a separate task for each receiver, so that a lagging member delays no other
+member.
 """
 
 from bisect import bisect_right
@@ -21,7 +21,7 @@ from ..storage.log import Log
 TAIL_MAX_BYTES = 8 * MIB
 TAIL_MAX_RECORDS = 8_192
 _DROPPED_PARTS = 4
-"""When it is full, one part in so many is dropped at once."""
+"""A full cache drops 1/_DROPPED_PARTS of its records at once."""
 
 Send = Callable[[Sequence[Envelope]], None]
 """Sends messages to other members. It must not block."""
@@ -35,7 +35,7 @@ class LogTail:
         self._size_bytes = 0
 
     def put(self, records: Sequence[Record]) -> None:
-        """These are the last ones now. Records that they replace are dropped."""
+        """Add records at the end, and drop the records that they replace."""
         if not records:
             return
         self.drop_from(records[0].index)
@@ -52,17 +52,17 @@ class LogTail:
         del self._records[:count]
 
     def drop_from(self, index: int) -> None:
-        """The record at ``index`` and those behind it are not in the log any more."""
+        """Drop the record at ``index`` and all later records."""
         while self._records and self._records[-1].index >= index:
             self._size_bytes -= len(self._records.pop().body)
 
     def clear(self) -> None:
-        """The log was replaced."""
+        """Drop all records, because the log was replaced."""
         self._records.clear()
         self._size_bytes = 0
 
     def get(self, first: int, last: int) -> Sequence[Record]:
-        """Records ``first`` to ``last``; none when the first one is not in memory."""
+        """The records ``first`` to ``last``; empty if the first is not in memory."""
         if not self._records or not self._records[0].index <= first <= self._records[-1].index:
             return ()
         start = first - self._records[0].index
@@ -80,17 +80,18 @@ class AppendSender:
         send: Send,
         tasks: trio.Nursery,
     ) -> None:
-        """``leads_in``: whether this member is still the leader of that term."""
+        """``leads_in`` returns whether this member still leads a given term."""
         self._log = oplog
         self._tail = tail
         self._leads_in = leads_in
         self._send = send
         self._tasks = tasks
         self._queues: dict[int, deque[Envelope]] = {}
-        """Appends that need the disk, and those behind them, by receiver. Each queue has a task."""
+        """By receiver, the Appends that need a disk read and those after them. Each queue has a
+        task."""
 
     def post(self, envelopes: Sequence[Envelope]) -> None:
-        """Send all of them; Appends whose records must be read follow later."""
+        """Send the messages. Appends whose records must be read from disk follow later."""
         filled: list[Envelope] = []
         for envelope in envelopes:
             message = envelope.message
@@ -109,11 +110,12 @@ class AppendSender:
             self._send(filled)
 
     def _wait(self, envelope: Envelope) -> None:
-        """Put it behind the others for that receiver, if it continues where they end.
+        """Queue an Append for its receiver.
 
-        If it does not, the core has gone back and they are out of date. Except when the first of
-        them begins at the same record: heartbeats overtake the Appends that wait here, so the core
-        may believe that these are lost, and repeat them."""
+        If it does not continue the queued Appends, the core has rewound and they are obsolete. The
+        exception is an Append that begins at the same record as the first queued one: heartbeats
+        overtake the queue, so the core may consider the queued Appends lost and repeat them.
+        """
         queue = self._queues.get(envelope.receiver)
         if queue is None:
             queue = self._queues[envelope.receiver] = deque()
@@ -137,7 +139,8 @@ class AppendSender:
             del self._queues[receiver]
 
     async def _read_and_send(self, envelope: Envelope, message: Append) -> None:
-        """Piece by piece. Records that are out of date once they are read are dropped."""
+        """Read and send the records in pieces. Drop those that have become obsolete during the
+        read."""
         last = message.previous_index + message.count
         while message.previous_index < last:
             if not self._may_send(message):
@@ -168,8 +171,8 @@ class AppendSender:
 
 
 def split(envelope: Envelope, message: Append, records: Sequence[Record]) -> list[Envelope]:
-    """The Append as one or more with its records, none with more bytes than APPEND_MAX_BYTES
-    unless it is of one record."""
+    """Split an Append with its records into parts of at most APPEND_MAX_BYTES. A larger record
+    forms a part of its own."""
     pieces: list[Envelope] = []
     previous_index, previous_term = message.previous_index, message.previous_term
     ends = list(accumulate(len(record.body) for record in records))
@@ -191,11 +194,11 @@ def split(envelope: Envelope, message: Append, records: Sequence[Record]) -> lis
 
 
 def _range(envelope: Envelope) -> tuple[int, int]:
-    """The first record that an Append carries, and the one behind its last."""
+    """The half-open range of the record indexes that an Append carries."""
     message = envelope.message
     assert isinstance(message, Append)
     return message.previous_index + 1, message.previous_index + 1 + message.count
 
 
 def drop(envelopes: Sequence[Envelope]) -> None:
-    """A ``Send`` for a member that is alone. Messages may always be lost."""
+    """A ``Send`` that discards all messages, for a group of one. Raft tolerates lost messages."""

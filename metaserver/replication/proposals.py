@@ -1,6 +1,6 @@
-"""Proposals: changes that wait to be logged, and those in the log that wait for their reply.
+"""Tracks proposals, from the queue for the log until their reply.
 
-The leader's part of an entry is decided here: its index and its time.
+This module assigns the fields of an entry that the leader decides: its index and its time.
 """
 
 import logging
@@ -20,17 +20,17 @@ from .timestamps import Timestamper
 
 BATCH_MAX_BYTES = 8 * MIB
 ENTRY_MAX_BYTES = FRAME_PAYLOAD_MAX_BYTES
-"""A larger entry could be logged here, but not be sent to another member."""
+"""A larger entry could be logged locally, but not sent to another member."""
 
 log = logging.getLogger(__name__)
 
 DoneCallback = Callable[[Message | TideError, int], None]
-"""Gets the reply, or why there is none, and the index of the entry (0: it was not logged, or its
-outcome is not known)."""
+"""Receives the reply or the error, and the index of the entry (0 if it was not logged, or its
+outcome is unknown)."""
 
 
 class Origin(NamedTuple):
-    """Who sent a change, and by what a repetition is recognized. All zeros: the leader's own."""
+    """Identifies the sender of a change, and its retries. All zeros: the leader itself."""
 
     session: int = 0
     slot: int = 0
@@ -55,12 +55,12 @@ class Proposals:
     def __init__(self, clock: Clock) -> None:
         self._stamper = Timestamper(clock)
         self._pending: dict[int, Proposal] = {}
-        """Logged ones, by the index of the entry; all are of the term that this member leads."""
+        """The logged proposals by entry index. All belong to the term that this member leads."""
         self.waiting: list[Proposal] = []
 
     def next_batch(self, first_index: int, term: int, totals: Totals) -> list[bytes]:
-        """The packed entries of the first waiting proposals, from ``first_index`` on, as many as
-        are logged together. ``totals`` are those of the state, as far as it is applied."""
+        """Pack one batch of waiting proposals as entries, numbered from ``first_index``. ``totals``
+        are those of the applied state."""
         bodies: list[bytes] = []
         size_bytes = 0
         while len(bodies) < min(len(self.waiting), LOG_BATCH_MAX_ENTRIES):
@@ -77,8 +77,9 @@ class Proposals:
         return bodies
 
     def _stamp(self, proposal: Proposal, index: int, term: int, totals: Totals) -> bytes:
-        """The entry, packed. The one that raises the version is written by the rules of the new
-        version. A member that does not know them, though it said so, cannot read it, and stops."""
+        """Timestamp and pack an entry. The entry that raises the cluster version uses the format of
+        the new version, so a member that wrongly claimed to support that version cannot read it,
+        and stops."""
         request, origin = proposal.request, proposal.origin
         with_wall = totals.version >= WALL_TIMES or isinstance(request, RaiseVersion)
         time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
@@ -96,33 +97,33 @@ class Proposals:
         ).packed()
 
     def accepted(self, records: Sequence[Record]) -> None:
-        """The first waiting proposals have become these records."""
+        """Record that the first waiting proposals have become these records."""
         for record, proposal in zip(records, self.waiting, strict=False):
             self._pending[record.index] = proposal
         del self.waiting[: len(records)]
 
     def refuse(self, count: int, error: TideError) -> None:
-        """The first ``count`` waiting proposals are not logged."""
+        """Fail the first ``count`` waiting proposals without logging them."""
         batch = self.waiting[:count]
         del self.waiting[:count]
         for proposal in batch:
             _answer(proposal, error, 0)
 
     def answer(self, index: int, reply: Message | TideError) -> None:
-        """The entry was applied. It may be one that nobody here has proposed."""
+        """Deliver the reply of an applied entry, if this member proposed it."""
         proposal = self._pending.pop(index, None)
         if proposal is not None:
             _answer(proposal, reply, index)
 
     def fail(self, records: Sequence[Record], error: TideError) -> None:
-        """These records are not in the log after all."""
+        """Fail the proposals of records that could not be logged."""
         for record in records:
             proposal = self._pending.pop(record.index, None)
             if proposal is not None:
                 _answer(proposal, error, 0)
 
     def fail_all(self, error: TideError) -> None:
-        """Another member leads: the outcome of all that were logged is not known."""
+        """Fail all logged proposals after a loss of leadership. Their outcome is unknown."""
         pending, self._pending = self._pending, {}
         for proposal in pending.values():
             _answer(proposal, error, 0)

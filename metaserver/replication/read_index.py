@@ -1,4 +1,4 @@
-"""ReadIndex: strong reads without a lease, which share a round (Raft thesis section 6.4)."""
+"""ReadIndex: linearizable reads without a leader lease, batched in rounds (Raft thesis 6.4)."""
 
 from collections.abc import Sequence
 
@@ -8,7 +8,8 @@ from ..raft.contract import Core, ReadReady
 
 
 class ReadRound:
-    """What some reads wait for. ``good``, once it is ``answered``: the state is new enough."""
+    """One round, which several reads await. Once it is ``answered``, ``good`` is whether the state
+    is recent enough."""
 
     def __init__(self) -> None:
         self.answered = trio.Event()
@@ -20,21 +21,21 @@ class ReadIndex:
 
     def __init__(self) -> None:
         self._next: ReadRound | None = None
-        """The round that is not begun yet. A read may only join this one: a change that was
-        answered after the begin of a round may not be covered by its index."""
+        """The round that has not begun. A read may join only this round: the index of a round may
+        not cover a change that was answered after the round began."""
         self._token = 0
         self._begun: dict[int, ReadRound] = {}
         self._known: list[tuple[int, ReadRound]] = []
         """Rounds whose index must be applied first."""
 
     def join(self) -> ReadRound:
-        """The round that begins at the next turn."""
+        """Join the round that begins in the next iteration of the loop."""
         if self._next is None:
             self._next = ReadRound()
         return self._next
 
     def ask(self, core: Core, now_ns: int) -> None:
-        """Begin the next round, if any read has joined it. Once a turn."""
+        """Begin the next round if any read has joined it. Called once per iteration."""
         if self._next is not None:
             self._token += 1
             self._begun[self._token] = self._next
@@ -42,7 +43,7 @@ class ReadIndex:
             core.read(self._token, now_ns)
 
     def learn(self, reads: Sequence[ReadReady]) -> None:
-        """Take the results of rounds from consensus."""
+        """Record the results of rounds from the core."""
         for token, index in reads:
             round_ = self._begun.pop(token, None)
             if round_ is None:
@@ -53,7 +54,7 @@ class ReadIndex:
                 self._known.append((index, round_))
 
     def applied(self, applied_index: int) -> None:
-        """Entries up to this index are applied."""
+        """Complete the rounds whose index is now applied."""
         if not self._known:
             return
         for index, round_ in self._known:

@@ -1,10 +1,10 @@
-"""The loop around consensus: messages and proposals in, then persist, send, apply, answer.
+"""The Raft loop: takes in messages and proposals, then persists, sends, applies and replies.
 
-One task runs it, and does the five duties of ``raft/contract.py``. All that waits when a turn
-begins goes into the log together and shares its sync (group commit); what arrives meanwhile shares
-the next one. Nothing is applied or answered before the sync has returned. Only the application may
-lag behind its Ready: it is done in slices, so that a member with much to apply still hears
-messages.
+One task runs the loop and performs the five duties of ``raft/contract.py``. All proposals that are
+waiting when an iteration begins are logged together and share one sync (group commit); later
+proposals share the next sync. Nothing is applied or answered before the sync has returned. Only
+applying may lag behind its Ready: it is done in slices, so that a member with a backlog still
+processes messages.
 """
 
 import logging
@@ -39,12 +39,12 @@ log = logging.getLogger(__name__)
 
 
 class ReadyLoop:
-    """Runs one core over one log and one state. ``Driver`` says what others want of it."""
+    """Runs one core over one log and one state. Other components use it through ``Driver``."""
 
     _tasks: trio.Nursery
-    """That of ``run``."""
+    """The nursery of ``run``."""
     _appends: AppendSender
-    """Sends while ``run`` lasts."""
+    """Exists only during ``run``."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class ReadyLoop:
         clock: Clock,
         group_clock: GroupClock,
     ) -> None:
-        """Takes over what was ``recovered``, and the file; ``close`` gives them back."""
+        """Take ownership of ``recovered`` and ``hard_state``; ``close`` releases them."""
         self._core = core
         self._log = recovered.oplog
         self._checkpoints = recovered.checkpoints
@@ -80,48 +80,48 @@ class ReadyLoop:
         self.conditions = Conditions()
         self._timer = CoreTimer(core, clock, self.conditions, self.wake)
         self.leading_term = 0
-        """The term that this member leads; 0: none."""
+        """The term that this member leads, or 0."""
         self.follow: Callable[[Sequence[Effect]], None] = ignore_effects
         """See ``Driver.effects_to``."""
         self._log_needed_from = 0
         self._preparing_log = False
         self._once = Once(log)
 
-    # --- what a turn takes up ----------------------------------------------------------------
+    # --- inputs ------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """There is something to do."""
+        """Schedule an iteration of the loop."""
         self._wake.ring()
 
     def deliver(self, envelope: Envelope) -> None:
-        """A message from another member has come in."""
+        """Queue a message from another member."""
         self._inbox.append(envelope)
         self._wake.ring()
 
     def propose(self, proposal: Proposal) -> None:
-        """Put a change into the log."""
+        """Queue a change for the log."""
         self._proposals.waiting.append(proposal)
         self._wake.ring()
 
     def call(self, call: Callable[[int], None]) -> None:
-        """Have ``call`` done between two Readies; it gets the time, and must not raise."""
+        """Queue ``call`` to run between two Readies. It receives the time, and must not raise."""
         self._calls.append(call)
         self._wake.ring()
 
     def join_read(self) -> ReadRound:
-        """Ask consensus, together with all other reads of this turn, what a read must see."""
+        """Join the ReadIndex round that all reads of this iteration share."""
         self._wake.ring()
         return self._read_index.join()
 
     async def install(self, checkpoint: Checkpoint, store: Store) -> None:
-        """Let a checkpoint, opened as ``store``, take the place of state and log."""
+        """Replace the state and the log with a checkpoint that is open as ``store``."""
         installed = trio.Event()
         self._snapshots.append((checkpoint, store, installed))
         self._wake.ring()
         await installed.wait()
 
     def drop_log_before(self, index: int) -> None:
-        """Records before ``index`` are in a checkpoint, and may go."""
+        """Allow the records before ``index`` to be dropped, because a checkpoint covers them."""
         self._log_needed_from = index
         self._wake.ring()
 
@@ -130,7 +130,7 @@ class ReadyLoop:
         return self._core.role is Role.LEADER
 
     def not_leader(self) -> TideError:
-        """Why a change is refused by a member that does not lead."""
+        """The error with which a member that does not lead refuses a change."""
         if self._core.leader and not self.leads():
             name = server_name(ServerId(self._core.leader))
             return TideError(Code.NOT_LEADER, f"metaserver {name} leads")
@@ -139,7 +139,7 @@ class ReadyLoop:
     # --- the loop ----------------------------------------------------------------------------
 
     async def run(self, send: Send) -> None:
-        """Work for ever. A failing disk (other than a full one) ends it with that TideError."""
+        """Run until cancelled. Raises the TideError of a disk failure, other than a full disk."""
         async with trio.open_nursery() as self._tasks:
             self._appends = AppendSender(
                 self._log, self._tail, lambda term: self.leading_term == term, send, self._tasks
@@ -152,7 +152,7 @@ class ReadyLoop:
                 await self._turn()
 
     async def _turn(self) -> None:
-        """Until there is nothing to do."""
+        """Process inputs and Readies until no work remains."""
         while True:
             self._hear(elapsed_ns(self._clock))
             if self._snapshots:
@@ -175,8 +175,8 @@ class ReadyLoop:
         self._timer.arm()
 
     def _hear(self, now_ns: int) -> None:
-        """Take up all that came in since the last turn. Messages come before the time, so that a
-        member that was paused does not stand for election before it has read its messages."""
+        """Pass all queued inputs to the core. Messages precede the tick, so that a member that was
+        paused reads its messages before it starts an election."""
         core = self._core
         if self._inbox:
             inbox, self._inbox = self._inbox, []
@@ -219,8 +219,8 @@ class ReadyLoop:
             proposals.refuse(len(bodies), error)
 
     def _note_leading(self) -> None:
-        """Any call of the core may decide whether this member leads. It is noticed here, before an
-        entry of another term is applied."""
+        """Detect a change of leadership, which any call of the core may cause, before an entry of
+        another term is applied."""
         core = self._core
         term = core.term if core.role is Role.LEADER else 0
         if term != self.leading_term:
@@ -234,7 +234,7 @@ class ReadyLoop:
     # --- the five duties ---------------------------------------------------------------------
 
     async def _perform_duties(self, ready: Ready) -> None:
-        """Those of ``raft/contract.py``, in their order."""
+        """Perform the duties of ``raft/contract.py``, in order."""
         self._tail.put(ready.records)
         if ready.early:
             self._post(ready.early)
@@ -258,29 +258,31 @@ class ReadyLoop:
         self._core.advance(ready, elapsed_ns(self._clock))
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:
-        if self.applier.state.totals.version >= WALL_TIMES:  # else others may not understand it
+        if self.applier.state.totals.version >= WALL_TIMES:  # older members may not know the field
             envelopes = self._group_clock.tell(envelopes)
         self._appends.post(envelopes)
 
     async def _store_hard_state(self, state: HardState) -> None:
-        """Store term and vote. While there is no room for them this member is as one that is down:
-        it sends nothing, and drops what it receives."""
+        """Store the term and the vote. While the disk has no space for them, this member behaves as
+        if it were down: it sends nothing, and drops incoming messages."""
         while True:
             try:
                 await self._hard_state.store(state)
             except TideError as error:
                 if error.code is not Code.NO_SPACE:
                     raise
-                self._once.warn(PATH, "no part in elections until there is room: %s", error)
+                self._once.warn(
+                    PATH, "cannot take part in elections until the disk has space: %s", error
+                )
             else:
-                self._once.well(PATH, "there is room for term and vote again")
+                self._once.well(PATH, "the disk has space for the term and vote again")
                 return
             await trio.sleep(RETRY_LEASE_MS / 1000)
             self._inbox.clear()
 
     async def _answer_early(self, ready: Ready) -> None:
-        """Clients wait for a leader. So what is committed, and on this disk already, is applied and
-        answered before the next sync."""
+        """On the leader, apply and answer the entries that are committed and locally durable before
+        the next sync, because clients are waiting for them."""
         durable_index = ready.records[0].index - 1 if ready.records else self._log.last_index
         self.applier.committed(min(ready.committed_index, durable_index))
         if self.applier.is_behind:
@@ -292,16 +294,17 @@ class ReadyLoop:
         await self._log.append(records)
 
     def _abandon(self, ready: Ready, error: TideError) -> None:
-        """There is no room in the log. A leader of others steps down, and the fate of its records
-        is theirs to decide; a member that is alone knows that the records are gone."""
+        """Handle a log without space. The leader of a larger group steps down, and the other
+        members decide the outcome of its records; in a group of one, the records have definitely
+        failed."""
         self._tail.drop_from(ready.records[0].index)
         self._core.abandon(ready, elapsed_ns(self._clock))
-        log.warning("no room in the log for %d records: %s", len(ready.records), error)
+        log.warning("no space in the log for %d records: %s", len(ready.records), error)
         self._note_leading()
         self._proposals.fail(ready.records, error)
 
     async def _apply(self) -> None:
-        """Apply a slice of what is committed. If that was not all, let other tasks run."""
+        """Apply a slice of the committed entries, and yield to other tasks if more remain."""
         before = self.applier.applied_index
         await self.applier.apply_slice()
         applied_index = self.applier.applied_index
@@ -319,11 +322,11 @@ class ReadyLoop:
     # --- checkpoints and the log -------------------------------------------------------------
 
     async def _install(self, checkpoint: Checkpoint, store: Store, installed: trio.Event) -> None:
-        """Between two Readies."""
+        """Install a received checkpoint. Called between two Readies."""
         state = State(store.kv)
         index, term = state.totals.applied_index, state.totals.applied_term
         if self.leads():
-            store.close()  # elected meanwhile; if it is still needed one day, it is still there
+            store.close()  # elected meanwhile; the checkpoint remains on disk in case it is needed
         elif not self._core.wants_snapshot(index, term):
             store.close()
             await self._checkpoints.update_manifest(checkpoint, index, term, received=False)
@@ -345,18 +348,18 @@ class ReadyLoop:
             self._core.dropped_prefix(self._log.first_index)
 
     async def _prepare_log(self) -> None:
-        """Beside the loop: it can take long, and is not urgent."""
+        """Prepare the next log segment in a separate task: it can be slow, and is not urgent."""
         try:
             await self._log.prepare()
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise
-            # Tried again after the next turn; until a segment is full nothing is missing.
+            # Retried after the next iteration; the segment is not needed until one is full.
         finally:
             self._preparing_log = False
 
     def close(self) -> None:
-        """Give everything back, when ``run`` has ended."""
+        """Release all resources, after ``run`` has ended."""
         self.applier.commit()
         self.applier.store.close()
         self._log.close()
@@ -364,4 +367,5 @@ class ReadyLoop:
 
 
 def ignore_effects(effects: Sequence[Effect]) -> None:
-    """While this member does not lead: the next leader builds its tables from the state."""
+    """Discard effects while this member does not lead: a new leader builds its tables from the
+    state."""

@@ -1,6 +1,6 @@
-"""The leader changes the members of the group: new ones catch up first, then one step changes all.
+"""Changes the membership on the leader: new members catch up, then one step applies the change.
 
-Every request may be repeated, also to the next leader: what is done already stays as it is.
+Every request is idempotent, and may be repeated to the next leader.
 """
 
 import logging
@@ -17,11 +17,11 @@ from .driver import Driver
 from .reconfiguration_plan import Plan, check_majority, name_of, names_of, plan_change
 
 HEARD_WITHIN_MS = 2_000
-"""A member that was heard of within this time counts as up."""
+"""A member counts as up if a message from it has arrived within this time."""
 NEAR_ENTRIES = 100
-"""A new member gets its vote when it has all entries that were committed when it came, and lacks no
-more than this of later ones. However short the log is, a member without it does not make up for the
-next disk that is lost."""
+"""A new member becomes a voter when it has all entries that were committed when it was added, and
+lacks at most this many later ones. However short the log is, a member without it gives no
+protection against the next lost disk."""
 LOOK_EVERY_MS = 20
 LOG_EVERY_NS = 10 * 10**9
 
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class Reconfiguration:
-    """Changes of the group, while this member leads it."""
+    """Membership changes and leadership transfers, while this member leads."""
 
     def __init__(self, driver: Driver, clock: Clock, server: int) -> None:
         self._driver = driver
@@ -38,10 +38,11 @@ class Reconfiguration:
         self._changing = trio.Lock()
 
     async def change(self, request: ChangeMembers, caller: Peer) -> None:
-        """Add and remove members; returns when that is done, or was done before.
+        """Add and remove members. Returns when the change is complete, or if it already was.
 
-        INVALID and UNAVAILABLE say in words why not. DISCONNECTED when the caller is gone: new
-        members stay learners until the request is repeated, or they are removed.
+        Raises INVALID or UNAVAILABLE with the reason. Raises DISCONNECTED if the caller
+        disconnects: new members then stay learners until the request is repeated or they are
+        removed.
         """
         plan = await self._plan(request)
         if plan is None:
@@ -80,12 +81,14 @@ class Reconfiguration:
         await self._driver.change_members(plan.voters, plan.learners, plan.places)
 
     async def _wait_caught_up(self, new: list[int], caller: Peer) -> None:
-        """Wait until they have nearly all of the log, as long as it takes."""
+        """Wait, without a timeout, until the new members have nearly all of the log."""
         logged_ns = self._clock.monotonic_ns()
         target_index = self._driver.core.commit_index
         while behind := [server for server in new if not self._has_caught_up(server, target_index)]:
             if caller.closed:
-                raise TideError(Code.DISCONNECTED, "the command that requested this change is gone")
+                raise TideError(
+                    Code.DISCONNECTED, "the command that requested this change has exited"
+                )
             now = self._configuration
             for server in new:
                 if server not in (*now.voters, *now.learners):
@@ -98,10 +101,10 @@ class Reconfiguration:
             await trio.sleep(LOOK_EVERY_MS / 1000)
 
     def _has_caught_up(self, server: int, target_index: int) -> bool:
-        """Whether it has the log up to ``target_index``, and nearly to its end."""
+        """Whether the member has the log up to ``target_index``, and nearly to its end."""
         core = self._driver.core
         if server in core.configuration.voters:
-            return True  # the same change was requested twice, and the other request has done it
+            return True  # a concurrent request for the same change has promoted it
         progress = core.progress().get(server)
         return (
             progress is not None
@@ -111,9 +114,10 @@ class Reconfiguration:
         )
 
     async def transfer(self, server: int) -> None:
-        """Have another voter lead, 0: the one that has most of the log. Returns when it does.
+        """Transfer the leadership to a voter (0: the voter with the longest log), and wait until it
+        leads.
 
-        INVALID and UNAVAILABLE say in words why it cannot.
+        Raises INVALID or UNAVAILABLE with the reason.
         """
         receiver = server or self._most_advanced()
         if receiver == self._server:
@@ -132,7 +136,7 @@ class Reconfiguration:
         if not found:
             raise TideError(
                 Code.UNAVAILABLE,
-                "there is no other member that is up and has a vote: nobody can take over",
+                "no other voting member is up, so none can take over",
             )
         return max(found)[1]
 
@@ -141,7 +145,7 @@ class Reconfiguration:
         if server not in voters:
             raise TideError(
                 Code.INVALID,
-                f"{name_of(server)} has no vote and cannot lead; there are {names_of(voters)}",
+                f"{name_of(server)} has no vote and cannot lead; the voters are {names_of(voters)}",
             )
         progress = self._driver.core.progress().get(server)
         if progress is None or not self._is_heard(progress):

@@ -1,4 +1,4 @@
-"""Plans a change of the group's members, or says in words why it is refused. Pure."""
+"""Plans and validates a membership change. Pure."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -13,15 +13,15 @@ SERVER_END = 1 << 63
 
 
 class Plan(NamedTuple):
-    """The members as they are to be."""
+    """The membership after a change."""
 
     voters: list[int]
     learners: list[int]
-    places: list[ServerPlace]  # of each of them
-    new: list[int]  # the voters that have no vote yet: they must catch up first
+    places: list[ServerPlace]  # of all voters and learners
+    new: list[int]  # future voters, which must catch up first
 
     def as_learners(self, now: Configuration) -> "Plan":
-        """The step before: no member is removed, and the new ones get the log without a vote."""
+        """The preparatory step: no member is removed, and the new members join as learners."""
         learners = [*now.learners, *(one for one in self.new if one not in now.learners)]
         places = {place.server: place for place in [*now.places, *self.places]}
         return Plan(
@@ -32,9 +32,9 @@ class Plan(NamedTuple):
 def plan_change(
     now: Configuration, add: Sequence[ServerPlace], remove: Sequence[int]
 ) -> Plan | None:
-    """The members after the change of ``now``, which is not joint; None: nothing is to be changed.
+    """The membership after changing ``now``, which must not be joint; None if nothing changes.
 
-    INVALID says in words what is wrong.
+    Raises INVALID with the reason.
     """
     _check_request(add, remove)
     adding = [place.server for place in add]
@@ -46,7 +46,7 @@ def plan_change(
     if not voters:
         raise TideError(
             Code.INVALID,
-            "the last metaserver cannot be removed: the cluster would be gone with it",
+            "the last metaserver cannot be removed: that would destroy the cluster",
         )
     if sorted(voters) != sorted(now.voters):
         _check_size(len(now.voters), len(voters))
@@ -60,7 +60,7 @@ def plan_change(
 
 
 def check_majority(voters: Sequence[int], up: Collection[int], now: Configuration) -> None:
-    """UNAVAILABLE, naming those that are down, when too few of ``voters`` are up."""
+    """Raise UNAVAILABLE, naming the members that are down, unless most ``voters`` are up."""
     down = [one for one in voters if one not in up]
     needed = len(voters) // 2 + 1
     if len(voters) - len(down) >= needed:
@@ -75,12 +75,12 @@ def check_majority(voters: Sequence[int], up: Collection[int], now: Configuratio
 
 
 def name_of(server: int, host: str = "") -> str:
-    """The name of a metaserver in messages to people."""
+    """The name of a metaserver in messages."""
     return f"metaserver {server_name(ServerId(server))}" + (f" on {host}" if host else "")
 
 
 def names_of(servers: Iterable[int], hosts: Mapping[int, str] | None = None) -> str:
-    """Several of them."""
+    """The names of several metaservers in messages."""
     return ", ".join(name_of(server, (hosts or {}).get(server, "")) for server in servers)
 
 
@@ -88,7 +88,7 @@ def _check_request(add: Sequence[ServerPlace], remove: Sequence[int]) -> None:
     adding = [place.server for place in add]
     for server in adding:
         if not 0 < server < SERVER_END:
-            raise TideError(Code.INVALID, f"{server} is no server id: it must be 1 to 2^63 - 1")
+            raise TideError(Code.INVALID, f"{server} is not a server id: it must be 1 to 2^63 - 1")
         if server in remove:
             raise TideError(Code.INVALID, f"{name_of(server)} is to be added and to be removed")
     for asked, word in ((adding, "added"), (list(remove), "removed")):
@@ -105,28 +105,28 @@ def _check_ids(now: Configuration, adding: Sequence[int], remove: Sequence[int])
         if server in now.removed:
             raise TideError(
                 Code.INVALID,
-                f"{name_of(server)} was removed once and cannot come back: format an empty folder"
-                " with a new server id, and add that one",
+                f"{name_of(server)} was removed once and cannot come back: format an empty"
+                " directory with a new server id, and add that one",
             )
     for server in remove:
         if server not in (*now.voters, *now.learners, *now.removed):
             raise TideError(
                 Code.INVALID,
-                f"{name_of(server)} is not a member; there are {names_of(now.voters)}",
+                f"{name_of(server)} is not a member; the voters are {names_of(now.voters)}",
             )
 
 
 def _check_size(before: int, after: int) -> None:
     if after > MEMBERS_MAX:
         raise TideError(
-            Code.INVALID, f"the group would have {after} members, {MEMBERS_MAX} can be at most"
+            Code.INVALID, f"the group would have {after} members; the maximum is {MEMBERS_MAX}"
         )
     if after % 2 == 0:
         raise TideError(
             Code.INVALID,
-            f"the group of {before} would have {after} members: an even number survives no more"
-            " failures than one less, and needs one more to be up. Add or remove two, or replace"
-            " one by another (`tidefs cluster replace`)",
+            f"the group of {before} would have {after} members: an even number tolerates no more"
+            " failures than one member fewer, and needs one more to be up. Add or remove two, or"
+            " replace one by another (`tidefs cluster replace`)",
         )
 
 

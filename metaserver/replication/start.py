@@ -1,4 +1,4 @@
-"""Makes the core and the driver of a member from what its data directory holds."""
+"""Creates the core and the driver of a member from the contents of its data directory."""
 
 import logging
 
@@ -23,10 +23,10 @@ MS_NS = 10**6
 async def start_driver(
     config: MetaserverConfig, ports: Ports, recovered: Recovered, founders: Configuration
 ) -> Driver:
-    """A driver that is ready to ``run``. It takes over what was recovered, also when this fails.
+    """Create a driver that is ready to ``run``. Takes ownership of ``recovered``, even on failure.
 
-    ``founders``: the configuration of ``open_directory``, in force while neither state nor log have
-    another one. CORRUPT when term and vote are not the last ones.
+    ``founders``: the configuration from ``open_directory``, in force until the state or the log has
+    another. Raises CORRUPT if the stored term and vote are outdated.
     """
     try:
         hard_state = await HardStateFile.open(ports.disk)
@@ -69,11 +69,10 @@ async def _begin(
 
 
 async def _checked(file: HardStateFile, last_term: int, begin: Begin) -> HardState:
-    """The hard state, unless the log has a later term. Then this member may have voted, and has
-    lost the record of it.
+    """Return the hard state. Raises CORRUPT if the log has a later term: this member may then have
+    voted and lost the record of its vote.
 
-    A member that is alone in its group has voted for nobody else: it continues after the log's
-    term.
+    The only member of a group cannot have voted for another, so it continues after the log's term.
     """
     if last_term <= file.state.term:
         return file.state
@@ -83,7 +82,7 @@ async def _checked(file: HardStateFile, last_term: int, begin: Begin) -> HardSta
             Code.CORRUPT,
             f"hard_state is of term {file.state.term}, but the log has records of term {last_term}:"
             " it was lost, or is an old copy, and this server could vote twice. When the rest of"
-            " the group is well, have a new member take its place: tidefs cluster replace",
+            " the group is healthy, replace this member: tidefs cluster replace",
         )
     log.warning("hard_state is older than the log: continuing after term %d", last_term)
     found = HardState(last_term, 0)
@@ -92,7 +91,7 @@ async def _checked(file: HardStateFile, last_term: int, begin: Begin) -> HardSta
 
 
 def timing_of(config: MetaserverConfig) -> Timing:
-    """The time-outs of consensus."""
+    """The Raft timeouts."""
     return Timing(
         heartbeat_ns=config.raft_heartbeat * MS_NS,
         election_min_ns=config.election_timeout * MS_NS,

@@ -1,20 +1,21 @@
-"""The two times of an entry, which the leader reads from its clocks.
+"""Computes the two timestamps of an entry from the leader's clocks.
 
-The *cluster's time* decides what expires. It never goes back, and advances with the leader's
-monotonic clock, so a wrong time of day does not affect it. The *time of day* is used for the times
-of files. It is the leader's, corrected by a majority of metaservers (``group_clock.py``).
+The *cluster time* decides what expires. It never goes back, and advances with the leader's
+monotonic clock, so a wrong wall clock does not affect it. The *wall time* is used for file
+timestamps. It is the leader's, corrected by a majority of metaservers (``group_clock.py``).
 """
 
 from ...fs.ports.clock import Clock
 from ..state.records import Totals
 
 STEP_BACK_NS = 60 * 10**9
-"""If the time of day goes back by less, later entries are still dated later: the clocks of two
-members may differ so much. If it goes back by more, the earlier time was wrong."""
+"""If the wall clock steps back by less than this, timestamps keep increasing, because the clocks of
+two members may differ by as much. After a larger step, the earlier time is considered wrong."""
 
 
 class Timestamper:
-    """That of one member. ``totals`` are those of its state, which may lag behind its entries."""
+    """Timestamps the entries of one member. ``totals`` are from its state, which may lag behind
+    them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -24,8 +25,8 @@ class Timestamper:
         self._wall_ns = 0
 
     def stamp(self, term: int, totals: Totals, *, with_wall: bool) -> tuple[int, int]:
-        """The cluster's time and the time of day of the next entry. Without ``with_wall`` there is
-        only one time, as in version 0: it never goes back, and the second is 0."""
+        """The cluster time and the wall time of the next entry. Without ``with_wall``, as in
+        version 0, the first value serves as both and never goes back, and the second is 0."""
         now_ns, wall_ns = self._clock.monotonic_ns(), self._clock.wall_ns()
         passed_ns, self._stamped_ns = now_ns - self._stamped_ns, now_ns
         least_ns = max(self._time_ns, totals.time_ns) + 1

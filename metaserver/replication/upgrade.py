@@ -1,7 +1,8 @@
-"""The leader raises the cluster version when all members know the rules of a newer one.
+"""Raises the cluster version once all members support a newer one.
 
-It asks them at that moment, learners too. The first release does not know the request, which is an
-answer as well. While a member cannot be asked the version stays.
+The leader queries all members, including learners, just before it raises the version. The first
+release does not know the request, which identifies its version as well. While a member is
+unreachable, the version stays unchanged.
 """
 
 import logging
@@ -34,7 +35,7 @@ class Upgrade:
         self._once = Once(log)
 
     async def run(self) -> None:
-        """For ever."""
+        """Try to raise the version in each term that this member leads, until cancelled."""
         while True:
             term = await self._driver.wait_leading()
             while self._driver.leads() and self._driver.state.totals.version < NEWEST:
@@ -43,13 +44,13 @@ class Upgrade:
             await self._driver.wait_not_leading(term)
 
     async def _raise(self) -> bool:
-        """Raise the version as far as all members know the rules; whether it is the newest."""
+        """Raise the version as far as all members support. Return whether it is now the newest."""
         configuration = self._driver.core.configuration
         version = await self._known_to_all(configuration)
         if version <= self._driver.state.totals.version:
             return False
         if configuration is not self._driver.core.configuration:
-            return False  # a member was added meanwhile, and was not asked
+            return False  # a member may have been added that was not queried
         try:
             await self._driver.perform(RaiseVersion(version, self._lease_ms))
         except TideError as error:
@@ -61,7 +62,7 @@ class Upgrade:
         return version == NEWEST
 
     async def _known_to_all(self, now: Configuration) -> int:
-        """The newest version that every member knows."""
+        """The newest version that every member supports."""
         others = {*now.voters, *now.voters_before, *now.learners} - {self._server}
         versions = [NEWEST]
         async with trio.open_nursery() as nursery:

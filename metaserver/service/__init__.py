@@ -1,1 +1,1 @@
-"""Requests of clients and administrators: which one goes where, and its answer."""
+"""Routes and answers the requests of clients and administrators."""

@@ -1,7 +1,7 @@
-"""Which machines may use the cluster, and how they get an identity.
+"""Decides which machines may use the cluster, and issues their identities.
 
-The state has them, and the authority that vouches for them. Before ``tidefs access enable`` it has
-neither; then the first leader takes the authority over from its files.
+The state stores the machines and the certificate authority. Before ``tidefs access enable`` it has
+neither; afterwards the first leader imports the authority from its files.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 
 
 class Admission:
-    """What one member knows of it. Any member answers; the leader decides."""
+    """Admission control on one member. Any member answers requests; the leader decides."""
 
     def __init__(
         self,
@@ -78,10 +78,10 @@ class Admission:
         }
 
     def access(self, speaker: Speaker) -> Access | None:
-        """What a client may do, or the machine of a server; None: nothing."""
+        """The access of a client, or of a server's machine; None if it has no access."""
         state = self._driver.state
         if state.authority() is None:
-            # A metaserver that has just joined knows nobody yet, and has nothing to guard.
+            # A metaserver that has just joined has no access records, and no data to protect.
             return Access(speaker.number, "", read_only=True)
         if speaker.role == CLIENT:
             return state.access(speaker.number)
@@ -90,14 +90,15 @@ class Admission:
         return access if is_known else None
 
     async def run(self) -> None:
-        """For ever."""
+        """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._take_over_files)
             nursery.start_soon(self._renewals.run)
             nursery.start_soon(self._replacement.run)
 
     async def _take_over_files(self) -> None:
-        """As soon as this member leads and the state can have them."""
+        """Import the authority from its files once this member leads and the cluster version allows
+        it."""
         while True:
             term = await self._driver.wait_leading()
             await self._driver.until(lambda: self._has_version() or not self._driver.leads())
@@ -120,7 +121,7 @@ class Admission:
         incoming.reply(AuthorityIs(self._authority().certificate))
 
     async def _answer_enrol(self, incoming: Incoming) -> None:
-        """Answer an ``Enrol``, or have the leader do it."""
+        """Answer an ``Enrol``, or forward it to the leader."""
         request = incoming.request
         assert isinstance(request, Enrol)
         if self._driver.leads():
@@ -137,7 +138,7 @@ class Admission:
         access = await self._driver.perform(UseToken(sha256(request.secret).digest()))
         assert isinstance(access, Access)
         speaker = Speaker(self._cluster, CLIENT, access.number)
-        log.info("%s has got an identity", access.name)
+        log.info("%s has received an identity", access.name)
         certificate = issue(authority, speaker, request.public_key)
         await self._record(certificate)
         return Enrolled(self._cluster, certificate, access.root, access.read_only, access.servers)

@@ -1,8 +1,8 @@
-"""What a machine may do whose access is limited: to a volume or directory, to reading, to a user.
+"""Authorises the requests of machines that are limited to a volume, directory, user, or reading.
 
-This is what the leader checks when a request arrives: sessions, logs, paths, and reads. The
-permissions for a change are checked where it is applied (`state/rights.py`). The volume root or
-directory is its own parent, like the root of a file system.
+The leader checks sessions, logs, paths and reads when a request arrives. The permissions for a
+change are checked when it is applied (`state/rights.py`). The volume root or directory is its own
+parent, like the root of a file system.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ _SESSIONS = (
 
 
 class Authorization:
-    """The decisions, from the present state."""
+    """Makes authorisation decisions from the current state."""
 
     def __init__(self, state: State, sessions: SessionManager) -> None:
         self._state = state
         self._paths = PathAuthorization(state, sessions)
         self._known: dict[int, Access] = {}
-        """A number always has the same limits."""
+        """A cache by access number. The limits of a number never change."""
 
     def limits(self, peer: Peer) -> Access | None:
-        """The limits of who is connected there, None: there are none. ACCESS_DENIED: no access is
-        left."""
+        """The limits of the peer, or None if it is unlimited. Raises ACCESS_DENIED if its access
+        was removed."""
         speaker = peer.speaker
         if speaker is None or speaker.role != CLIENT or speaker.number == OWNER:
             return None
@@ -54,8 +54,8 @@ class Authorization:
     def admitted(
         self, access: Access, request: Request[Any], session: int, mutation: Mutation | None
     ) -> Request[Any]:
-        """The request, or the part of it that this machine may ask. ``session``: the one on its
-        connection. Otherwise TideError, which says what is missing."""
+        """Return the part of the request that this machine may make, or raise a TideError that
+        names the missing permission. ``session`` is the session on its connection."""
         if mutation is not None and mutation.session != session:
             raise TideError(Code.SESSION_EXPIRED, f"session {mutation.session}")
         if isinstance(request, meta.CloseSession) and self._has_ended(request.session):
@@ -68,7 +68,7 @@ class Authorization:
         if isinstance(request, meta.Change):
             change = self._admitted_change(access, request)
             if mutation is not None and self._is_answered(mutation):
-                return change  # it gets the first reply, even if the path is closed by now
+                return change  # a retry gets the original reply, even if the path is now denied
             return self._paths.admitted(access, change, session)
         request = self._paths.admitted(access, request, session)
         if isinstance(request, LISTS):
@@ -79,17 +79,17 @@ class Authorization:
         return request
 
     def check_read(self, access: Access, request: Request[Any], session: int) -> None:
-        """TideError: this machine may not get the answer at this moment."""
+        """Raise TideError unless this machine may receive the reply at this moment."""
         self._paths.check(access, request, session)
         self._check_inodes(access, request)
 
     def resuming(self, peer: Peer, request: meta.ResumeSession) -> None:
-        """A session is about to get back the open files and leases that it names."""
+        """Check the open files and leases that a session is about to reclaim."""
         if (access := self.limits(peer)) is not None:
             self._paths.resuming(access, request)
 
     def replying(self, peer: Peer, reply: Message) -> bool:
-        """A reply is about to be sent. Returns whether it may grant leases."""
+        """Record a reply that is about to be sent. Return whether it may grant leases."""
         access = None if peer.speaker is None else self._known.get(peer.speaker.number)
         if access is None or not access.is_limited:
             return True
@@ -103,27 +103,28 @@ class Authorization:
     def _check_inodes(self, access: Access, request: Request[Any]) -> None:
         Rights(self._state.tables, access).check(request)
         if isinstance(request, meta.GetLayout) and self._state.is_preallocated(request.inode):
-            raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")  # it may be anybody's
+            # it may belong to another machine
+            raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")
 
     def _admitted_change(self, access: Access, request: meta.Change[Any]) -> Request[Any]:
-        """Nothing in other volumes is recalled for it."""
+        """Check a change in advance, so that it causes no recalls in other volumes."""
         rights = Rights(self._state.tables, access)
         rights.check_volume(request)
         if isinstance(request, modlog.BeginLog) and not self._owns_log(access, request.ended):
             return replace(request, ended=0)
         if isinstance(request, modlog.Reintegrate):
             if not self._owns_log(access, request.log):
-                raise TideError(Code.INVALID, f"there is no modification log {request.log}")
+                raise TideError(Code.INVALID, f"there is no write-back log {request.log}")
             for one in request.changes:
                 rights.check_volume(one.request)
         if isinstance(request, meta.CreateUnnamed) and not request.linkable and access.groups:
-            # The client makes such files by itself, for the bytes that it will publish.
+            # The client creates such files itself, to stage the data that it will publish.
             gid = request.gid if request.gid in access.groups else access.groups[0]
             return replace(request, uid=access.uid, gid=gid)
         return request
 
     def visible(self, peer: Peer, found: volumes.Volumes) -> volumes.Volumes:
-        """Those that the machine may know of. The directory to which a machine is limited appears
+        """The volumes that the machine may see. The directory to which a machine is limited appears
         as the root of its volume, so that mounts of any release show that directory."""
         access = self.limits(peer)
         if access is None or not access.volume:
@@ -137,11 +138,11 @@ class Authorization:
         return volumes.Volumes([one for one in found.volumes if one.root == access.volume])
 
     def is_limited(self, peer: Peer, inode: int, *, scoped: bool) -> bool:
-        """Whether a change of the inode may be refused that its client takes to be possible."""
+        """Whether the leader may refuse a change of the inode that the client considers valid."""
         return self.limits(peer) is not None or self._state.is_limited(inode, scoped=scoped)
 
     def is_write_only(self, peer: Peer, inode: int) -> bool:
-        """Whether the machine may change the inode, and may not read it."""
+        """Whether the machine may change the inode but not read it."""
         access = self.limits(peer)
         if access is None or access.uid == ANY_USER or access.read_only or is_in_snapshot(inode):
             return False
@@ -155,7 +156,7 @@ class Authorization:
             return False
         return True
 
-    # --- whose it is -------------------------------------------------------------------------
+    # --- ownership ---------------------------------------------------------------------------
 
     def _has_ended(self, session: int) -> bool:
         return self._state.tables.sessions.get(session) is None
@@ -170,7 +171,7 @@ class Authorization:
 
 
 def _changes(request: Request[Any]) -> bool:
-    """Whether a machine that may only read must not ask it."""
+    """Whether the request is forbidden to a read-only machine."""
     if isinstance(request, locks.SetLock):
         return request.exclusive
     if isinstance(request, meta.GetLayout):

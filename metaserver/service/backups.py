@@ -1,4 +1,4 @@
-"""The requests of `tidefs backup` and `tidefs cluster recover` to one member."""
+"""Answers the requests of `tidefs backup` and `tidefs cluster recover` on one member."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -17,12 +17,12 @@ from ..state.tables.catalog import applied_index_in
 
 PIECE_PAIRS = 1_000
 PIECE_BYTES = 256 * KIB
-"""A piece ends behind so many records or bytes, which is about a millisecond of work."""
+"""A piece ends after this many records or bytes, which is about a millisecond of work."""
 ABANDONED_S = 30
 
 
 class _Backup:
-    """One reader of the state. While it lasts, the store cannot reuse freed pages."""
+    """One reader of the state. While it is open, the store cannot reuse freed pages."""
 
     def __init__(self, run: int, peer: Peer, driver: Driver) -> None:
         self.run = run
@@ -58,7 +58,7 @@ class Backups:
         self._begun = trio.Event()
 
     async def run(self) -> None:
-        """End backups that their commands have abandoned. For ever."""
+        """End the backups that their commands have abandoned, until cancelled."""
         try:
             while True:
                 await self._begun.wait()
@@ -112,7 +112,7 @@ class Backups:
     async def change(self, incoming: Incoming) -> None:
         """Answer a ``RecordBackup`` or an ``AcceptRecovery``, as the leader."""
         entry = NoteBackup() if isinstance(incoming.request, RecordBackup) else EndHold()
-        self._driver.state.precheck(entry)  # members of earlier releases do not know it
+        self._driver.state.precheck(entry)  # members of earlier releases do not know the entry
         await perform_with_retry(self._driver, entry)
         incoming.reply(Done())
 

@@ -1,7 +1,7 @@
-"""Which chunkservers there are, and whether the cluster can do without some: drain, forget.
+"""Answers the requests to list, drain and forget chunkservers.
 
-What cannot end is refused before it begins. The state remembers what was begun, so that the next
-leader continues.
+A drain that cannot finish is refused before it starts. The state records each drain, so that the
+next leader continues it.
 """
 
 from collections.abc import Sequence
@@ -32,18 +32,18 @@ from .leader import Leader
 
 
 class ChunkserverAdministration:
-    """The answers of one leader."""
+    """Chunkserver administration under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self._servers = leader.chunks.servers
         self._deciding = trio.Lock()
-        """Two changes that are possible alone may not be possible together."""
+        """Serialises changes: two that are safe separately may be unsafe together."""
 
-    # --- which there are ---------------------------------------------------------------------
+    # --- listing -----------------------------------------------------------------------------
 
     def list_all(self, request: ListChunkservers) -> Answer:
-        """See the request."""
+        """Answer a ``ListChunkservers``."""
         draining = self._leader.state.draining()
         known = [_described(server) for server in self._servers.all()]
         seen = {one.server for one in known}
@@ -57,24 +57,24 @@ class ChunkserverAdministration:
         servers = sorted(known, key=lambda one: one.server)
         return Answer(Chunkservers(servers, label, obstacle(self._leader, [])))
 
-    # --- to empty them -----------------------------------------------------------------------
+    # --- draining ----------------------------------------------------------------------------
 
     async def drain(self, request: DrainChunkservers) -> Answer:
-        """See the request."""
+        """Answer a ``DrainChunkservers``."""
         self._check_version()
         async with self._deciding:
             draining = self._leader.state.draining()
             new = [server for server in request.servers if server not in draining]
             if not request.undo and new and (why := obstacle(self._leader, new)):
-                raise TideError(Code.IN_USE, f"{_names(request.servers)} cannot be emptied: {why}")
+                raise TideError(Code.IN_USE, f"{_names(request.servers)} cannot be drained: {why}")
             entry = DrainServers(request.servers, draining=not request.undo)
             await self._leader.driver.perform(entry)
         return Answer(Done())
 
-    # --- to forget them ----------------------------------------------------------------------
+    # --- forgetting --------------------------------------------------------------------------
 
     async def forget(self, request: ForgetChunkservers) -> Answer:
-        """See the request."""
+        """Answer a ``ForgetChunkservers``."""
         self._check_version()
         await self._leader.chunks.wait_settled()
         async with self._deciding:
@@ -85,7 +85,7 @@ class ChunkserverAdministration:
         return Answer(Done())
 
     async def _check_needless(self, number: int, request: ForgetChunkservers) -> None:
-        """IN_USE when something would be lost with this server, or it is at work."""
+        """Raise IN_USE if the server is still running, or if data would be lost with it."""
         server, name = self._servers.get(number), _names([number])
         if server is not None and server.connected:
             if not request.check_only:
@@ -93,21 +93,22 @@ class ChunkserverAdministration:
             if server.replicas or server.is_listing:
                 raise TideError(
                     Code.IN_USE,
-                    f"{name} has {len(server.replicas):,} chunks: empty it first, with `tidefs"
+                    f"{name} has {len(server.replicas):,} chunks: drain it first, with `tidefs"
                     " chunkserver drain`",
                 )
         elif files := await files_only_on(self._leader.state, self._servers, request.servers):
             shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
             raise TideError(
                 Code.IN_USE,
-                f"{name} may have the last copy of {len(files):,} files (inode {shown}): start it,"
-                " or delete these files first",
+                f"{name} may have the last replica of {len(files):,} files (inode {shown}): start"
+                " it, or delete these files first",
             )
 
     def _check_version(self) -> None:
         if self._leader.state.totals.version < DRAINING:
             raise TideError(
-                Code.NOT_SUPPORTED, "not all metaservers run the new release yet: replace it first"
+                Code.NOT_SUPPORTED,
+                "not all metaservers run the new release yet: upgrade them first",
             )
 
 

@@ -1,9 +1,10 @@
-"""The sessions of clients for administrators: list them, and evict one.
+"""Answers the requests to list client sessions and to evict one.
 
-An evicted client may use its cached data and its locks until it knows of the eviction, or until its
-lease is over. So the session is only refused at first, and ends at the earlier of these moments.
-A client of any release shows that it knows: when its ``ResumeSession`` is refused, it drops what it
-held and sends ``OpenSession`` on the same connection.
+An evicted client may use its cached data and its locks until it learns of the eviction or its
+session lease expires. So the session is only refused at first, and ends at the earlier of these
+moments. A client of any release shows that it has learned of the eviction: when its
+``ResumeSession`` is refused, it drops what it held and sends ``OpenSession`` on the same
+connection.
 """
 
 import logging
@@ -25,24 +26,24 @@ from ..state.records import SessionRecord
 from .leader import Leader
 
 EVICTIONS_REMEMBERED = 1_000
-"""Clients of older evictions are only told that their session has expired."""
+"""Clients of older evictions learn only that their session has expired."""
 _MS = 10**6
 
 log = logging.getLogger(__name__)
 
 
 class ClientAdministration:
-    """The answers of one leader."""
+    """Client administration under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self._evicted: dict[int, None] = {}
-        """Sessions, the oldest eviction first."""
+        """The evicted sessions, the oldest eviction first."""
         self._told: dict[Peer, int] = {}
         """The evicted session that was last refused on a connection."""
 
     def list_all(self, request: ListClients) -> Answer:
-        """See the request."""
+        """Answer a ``ListClients``."""
         count = max(1, min(request.count, CLIENTS_LISTED_MAX))
         records = self._leader.state.tables.sessions.all(min(request.after, NUMBER_MAX))
         found = list(islice(records, count + 1))
@@ -50,7 +51,7 @@ class ClientAdministration:
         return Answer(ClientSessions(described, end=len(found) <= count))
 
     def evict(self, request: EvictClient) -> Answer:
-        """See the request."""
+        """Answer an ``EvictClient``."""
         session = request.session
         record = self._leader.state.session(session)
         if record is not None:
@@ -67,19 +68,21 @@ class ClientAdministration:
         return Answer(Done())
 
     def check_not_evicted(self, peer: Peer, session: int) -> None:
-        """A client wants to resume the session. SESSION_EXPIRED says that it was evicted."""
+        """Raise SESSION_EXPIRED, naming the eviction, if a client tries to resume an evicted
+        session."""
         if session in self._evicted:
             if not peer.closed:
                 self._told[peer] = session
             raise TideError(Code.SESSION_EXPIRED, _sentence(session))
 
     def opening(self, peer: Peer) -> None:
-        """A client asks for a new session, so it does not rely on its evicted one any more."""
+        """End the evicted session of a client that opens a new one, and so has stopped relying on
+        it."""
         if session := self._told.pop(peer, 0):
             self._leader.sessions.expire_now(session)
 
     def disconnected(self, peer: Peer) -> None:
-        """A connection is closed."""
+        """Forget a closed connection."""
         self._told.pop(peer, None)
 
     def _described(self, record: SessionRecord) -> ClientSession:

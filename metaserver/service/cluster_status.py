@@ -1,4 +1,4 @@
-"""GetStatus and GetSpace: the cluster as its leader knows it, and its health."""
+"""Answers GetStatus and GetSpace from the leader's view of the cluster."""
 
 from collections.abc import Iterator
 
@@ -20,7 +20,7 @@ QUOTA_NEARLY_USED = 0.95
 
 
 def space(leader: Leader, request: GetSpace) -> Space:
-    """See ``GetSpace``. What is in the trash counts as free: it goes as soon as room is needed."""
+    """Answer a ``GetSpace``. The trash counts as free space, because it is purged on demand."""
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
@@ -48,7 +48,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
 
 
 def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
-    """For `tidefs status`. ``limited``: the access of the machine that asks is limited."""
+    """The reply for `tidefs status`. ``limited``: the requesting machine has limited access."""
     totals, trash = leader.state.totals, leader.state.tables.trash
     found = alerts(leader, limited=limited)
     notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader, view)]
@@ -75,16 +75,16 @@ def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
 
 
 def _all_quota_notes(leader: Leader) -> Iterator[str]:
-    """The quotas that are nearly used. These notes name volumes and users."""
+    """Notes on the quotas that are nearly exhausted. These notes name volumes and users."""
     for volume in leader.state.volumes():
         yield from _quota_notes(volume)
     yield from owner_notes(leader.state.tables, QUOTA_NEARLY_USED)
 
 
 def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
-    """What is worth knowing, and no problem."""
+    """Informational notes, which are not problems."""
     if stored_bytes := leader.state.tables.trash.stored_bytes():
-        yield f"deleted files take {format_size(stored_bytes)} in the trash, until room is needed"
+        yield f"deleted files take {format_size(stored_bytes)} in the trash, until space is needed"
     yield from draining.notes(leader)
     yield from leader.migration.notes()
     if note := view.storage_note():
@@ -92,7 +92,7 @@ def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
 
 
 def _quota_notes(volume: Volume) -> Iterator[str]:
-    """Notes that a quota is nearly used."""
+    """Notes on the quotas of a volume that are nearly exhausted."""
     remedy = "delete something, or raise it with `tidefs volume set`"
     if volume.bytes_max and volume.stored_bytes >= volume.bytes_max * QUOTA_NEARLY_USED:
         used = f"{format_size(volume.stored_bytes)} of {format_size(volume.bytes_max)}"

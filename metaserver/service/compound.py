@@ -1,7 +1,7 @@
-"""Compound: steps that are carried out in order, each on the inode of the answer before.
+"""Executes a Compound: steps in order, each on the inode from the previous reply.
 
-As in NFSv4 (RFC 8881 section 2.3): one round trip for lookup, open and layout. The first failure
-ends it. The steps before stay done, and are answered.
+As in NFSv4 (RFC 8881 section 2.3), lookup, open and layout take one round trip. The first failure
+ends the compound. The earlier steps stay in effect, and their replies are returned.
 """
 
 from collections.abc import Awaitable, Callable
@@ -28,13 +28,13 @@ _ENDS_CALL = frozenset(
         Code.INTERNAL,
     }
 )
-"""Failures of the whole call, not of one step."""
+"""The errors that fail the whole call rather than one step."""
 
 Perform = Callable[[Request[Any]], Answer | Awaitable[Answer]]
 
 
 def parse(compound: Compound) -> list[Step]:
-    """The steps. INVALID when they cannot be one compound."""
+    """Return the steps. Raises INVALID if they do not form a valid compound."""
     steps = compound.steps
     if not 0 < len(steps) <= STEPS_MAX:
         raise TideError(
@@ -49,7 +49,7 @@ def parse(compound: Compound) -> list[Step]:
 
 
 class Execution:
-    """One compound that is being carried out."""
+    """The execution of one compound."""
 
     def __init__(self, steps: list[Step], perform: Perform) -> None:
         self._steps = steps
@@ -59,7 +59,7 @@ class Execution:
         self._payload: Buffer = b""
 
     def start(self) -> Answer | Awaitable[Answer]:
-        """The answer; at once if all steps are answered at once."""
+        """Execute the steps. The reply is returned synchronously unless a step must wait."""
         for at, step in enumerate(self._steps):
             try:
                 found = self._perform(self._request(step))

@@ -1,4 +1,4 @@
-"""RepairState: the leader puts corrections of the state into the log."""
+"""Performs RepairState: the leader logs corrections of the state."""
 
 import logging
 from collections.abc import Sequence
@@ -13,21 +13,21 @@ from ..sessions.coherence import Coherence
 from .own_changes import perform_own
 
 TOGETHER = 64
-"""So many are in the log together: other requests are to be served as well."""
+"""The number of corrections proposed at once, limited so that other requests are still served."""
 
 log = logging.getLogger(__name__)
 
 
 class Corrections:
-    """Those of one leader."""
+    """Applies corrections under one leader."""
 
     def __init__(self, driver: Driver, coherence: Coherence) -> None:
         self._driver = driver
         self._coherence = coherence
 
     async def make(self, changes: Sequence[Change[Any]]) -> int:
-        """How many were made. What has changed since the check is left alone. NOT_SUPPORTED while a
-        metaserver runs an earlier release."""
+        """Apply the corrections, and return how many succeeded. Records that have changed since the
+        check are skipped. Raises NOT_SUPPORTED while a metaserver runs an earlier release."""
         made, refused = 0, []
         for start in range(0, len(changes), TOGETHER):
             outcomes: list[TideError | None] = []
@@ -44,7 +44,7 @@ class Corrections:
         return made
 
     async def _make(self, change: Change[Any], outcomes: list[TideError | None]) -> None:
-        """Who has cached what is corrected gives it back first."""
+        """Apply one correction, after recalling the leases on what it changes."""
         try:
             await perform_own(self._driver, self._coherence, change)
         except TideError as error:

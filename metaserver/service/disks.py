@@ -1,4 +1,4 @@
-"""The leader's part of `tidefs disk`: it checks a request, and passes it on to the chunkserver."""
+"""The leader's part of `tidefs disk`: it checks a request and forwards it to the chunkserver."""
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
@@ -33,7 +33,7 @@ OLD_RELEASE = "runs a release without disk commands: upgrade it"
 
 
 class DiskRequests:
-    """The answers of one leader."""
+    """Disk administration under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
@@ -41,7 +41,7 @@ class DiskRequests:
         self._connections = leader.chunks.connections
 
     def report(self, server: int, request: ReportDisks) -> Answer:
-        """See the request."""
+        """Answer a ``ReportDisks``."""
         if len(request.disks) > DISKS_MAX:
             raise TideError(Code.TOO_LARGE, f"a chunkserver has at most {DISKS_MAX} disks")
         chunks = self._leader.chunks
@@ -50,7 +50,7 @@ class DiskRequests:
         return Answer(DisksNoted(chunks.versions.next() if request.after_loss else 0))
 
     async def list_all(self, request: ListDisks) -> Answer:
-        """See the request."""
+        """Answer a ``ListDisks``."""
         records = self._leader.state.servers()
         hosts = {one.server: one.host for one in records if one.role == CHUNKSERVER}
         hosts |= {one.server: one.place.host for one in self._servers.all()}
@@ -69,7 +69,7 @@ class DiskRequests:
         return Answer(ClusterDisks(found))
 
     async def change(self, request: ChangeDisk, speaker: Speaker | None) -> Answer:
-        """See the request."""
+        """Answer a ``ChangeDisk``."""
         if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
             raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
         if request.action == ADD:
@@ -89,7 +89,8 @@ class DiskRequests:
             raise
 
     def _check_may_add(self, server: int, speaker: Speaker | None) -> None:
-        """Access to the files does not allow writing to the directories of another machine."""
+        """Check who adds a disk: access to files does not permit writing to another machine's
+        directories."""
         if speaker is None or speaker.number == OWNER:
             return
         access = self._leader.state.access(speaker.number)
@@ -101,7 +102,8 @@ class DiskRequests:
             )
 
     async def _check_no_loss(self, server: Chunkserver, path: str) -> None:
-        """Once a failed disk is removed, chunks without another replica count as lost."""
+        """Refuse to remove a failed disk that may hold the last replica of a chunk, which would
+        then count as lost."""
         disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks
         failed = {one.id for one in disks if one.state == FAILED and one.id}
         if not failed or any(one.path == path and one.id not in failed for one in disks):

@@ -1,4 +1,4 @@
-"""Whether chunkservers can be emptied, and how far that is."""
+"""Checks whether chunkservers can be drained, and reports the progress of moves."""
 
 from collections.abc import Collection, Iterator
 
@@ -10,11 +10,11 @@ from .leader import Leader
 from .server_list import server_title
 
 SAMPLE = 200
-"""Of so many chunks the lengths are looked up, to know about how much a server has."""
+"""The number of chunk lengths that are sampled to estimate how much data a server stores."""
 
 
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
-    """Why these, and those that are being emptied already, cannot be emptied; empty: they can."""
+    """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
     servers, state = leader.chunks.servers, leader.state
     going = [one for one in servers.all() if one.draining or one.server in leaving]
     if not leaving and not any(one.replicas for one in going):
@@ -25,8 +25,8 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
         return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
     if len(staying) < wanted:
         return (
-            f"{len(staying)} chunkservers that are up would be left for {wanted} copies; add others"
-            " first, with `tidefs chunkserver add`"
+            f"{len(staying)} chunkservers that are up would be left for {wanted} replicas; add"
+            " others first, with `tidefs chunkserver add`"
         )
     needed_bytes = sum(_stored_bytes(leader, one) for one in going)
     candidates = [candidate_of(one) for one in staying]
@@ -48,20 +48,20 @@ def _stored_bytes(leader: Leader, server: Chunkserver) -> int:
 
 
 def notes(leader: Leader) -> Iterator[str]:
-    """What is being moved, and why."""
+    """Status notes on the replicas that are being moved, with the reasons."""
     moving = leader.maintenance.moving
     for server in leader.chunks.servers.all():
         if server.draining and server.connected:
-            left = f"being emptied: {len(server.replicas):,} chunks are left"
+            left = f"being drained: {len(server.replicas):,} chunks are left"
             is_empty = not (server.replicas or server.is_listing)
             yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
     if count := moving.too_close:
         label = leader.config.domain_label
         when = "will be" if leader.chunks.servers.in_maintenance else "are being"
-        yield f"{count:,} chunks have copies with the same {label}: they {when} moved apart"
+        yield f"{count:,} chunks have replicas with the same {label}: they {when} moved apart"
     if moving.levelling is not None:
         full, empty = moving.levelling
-        yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more room"
+        yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more space"
 
 
 def _name(server: Chunkserver) -> str:

@@ -1,4 +1,4 @@
-"""The group of metaservers in GetStatus: the state of each, and its health. Pure."""
+"""Describes the metaservers for GetStatus: the state of each, and the group's health. Pure."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
@@ -19,23 +19,23 @@ _CATCH_UP = "wait; if it does not catch up, check its disk and network"
 class GroupView(NamedTuple):
     """What a leader knows of its group at one moment."""
 
-    server: int  # its own id
+    server: int  # the leader's id
     configuration: Configuration
     progress: Mapping[int, Progress]
-    last_index: int  # of its log
+    last_index: int  # of the leader's log
     led_since_ns: int
     now_ns: int
     clocks: Clocks
     in_maintenance: Collection[int] = ()
 
     def members(self) -> list[int]:
-        """All members, also those that are being removed."""
+        """All members, including those that are being removed."""
         now = self.configuration
         return list(dict.fromkeys([*now.voters, *now.voters_before, *now.learners]))
 
     def is_down(self, server: int) -> bool:
-        """Whether it was silent for too long. A new leader gives every member time to answer
-        once."""
+        """Whether a member has been silent for too long. A new leader first gives each time to
+        reply."""
         return server != self.server and self._silent_ns(server) > DOWN_AFTER_NS
 
     def _silent_ns(self, server: int) -> int:
@@ -44,7 +44,7 @@ class GroupView(NamedTuple):
         return self.now_ns - max(heard_ns, self.led_since_ns)
 
     def state_of(self, server: int) -> str:
-        """For ServerStatus."""
+        """The state of a member, as shown in ServerStatus."""
         if server == self.server:
             return "leader"
         if self.is_down(server):
@@ -53,7 +53,7 @@ class GroupView(NamedTuple):
 
     @property
     def clocks_disagree(self) -> bool:
-        """Whether the clocks differ, and no majority says which one is right."""
+        """Whether the clocks differ and no majority agrees on the time."""
         return self.clocks.right_ns is None and self.clocks.spread_ns > OFF_NS
 
     def alerts(self) -> Iterator[Alert]:
@@ -104,7 +104,7 @@ class GroupView(NamedTuple):
             yield Alert(
                 "METASERVER_DOWN",
                 severity,
-                f"{name} is down: it has not been heard of for {seconds} s",
+                f"{name} is down: it has been silent for {seconds} s",
                 "" if is_planned else "start it; if its disk is lost, run `tidefs cluster replace`",
             )
             return
@@ -119,7 +119,7 @@ class GroupView(NamedTuple):
             )
 
     def _lag(self, server: int) -> str:
-        """How a member is behind the leader; empty: it keeps up."""
+        """Describe how a member lags behind the leader; empty if it keeps up."""
         progress = self.progress.get(server)
         if progress is None:
             return ""

@@ -1,4 +1,4 @@
-"""Which identities a replacement of the authority renews, and how far each of them is."""
+"""Lists the identities that a replacement of the authority renews, with the progress of each."""
 
 from collections.abc import Iterable
 from hashlib import sha256
@@ -12,19 +12,19 @@ from ..state.machine import State
 from ..state.tables.key_records import ROLES, Rotation
 
 NAMED_MAX = 8
-"""Machines in one sentence."""
+"""The most machines that one message names."""
 
 
 def trust_in(state: State, rotation: Rotation) -> Trust:
-    """What all processes must accept. The cluster must have an authority."""
+    """The trust settings that all processes must accept. The cluster must have an authority."""
     authority = state.authority()
-    assert authority is not None, "only a closed cluster has identities"
+    assert authority is not None, "only a secured cluster has identities"
     successor = [rotation.successions[-1].certificate] if rotation.next_key else []
     return Trust(rotation.phase, [authority[0], *successor], list(rotation.pins))
 
 
 def members_of(group: Configuration) -> list[int]:
-    """Voters and learners."""
+    """The ids of all voters and learners."""
     return sorted({*group.voters, *group.voters_before, *group.learners})
 
 
@@ -34,7 +34,8 @@ def owner_number(key: bytes) -> int:
 
 
 def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes) -> Replacement:
-    """The progress. ``owner``: the key id of an owner that a new replacement would renew, too."""
+    """The progress of the replacement. ``owner``: the key id of an owner that a new replacement
+    would also renew."""
     rotation = state.tables.key_records.rotation()
     trust = trust_in(state, rotation)
     stage, members = wanted_stage(trust), members_of(group)
@@ -80,7 +81,7 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
 
 
 def machines_of(holders: Iterable[Holder]) -> str:
-    """Their names, for a sentence."""
+    """The names of the holders' machines, for a message."""
     names = sorted({one.machine or f"{one.role} {one.number:016x}" for one in holders})
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(names[:NAMED_MAX]) + more

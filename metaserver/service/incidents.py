@@ -19,13 +19,13 @@ class Incident(NamedTuple):
 
 
 class IncidentLog:
-    """The last incidents, numbered from 1."""
+    """The most recent incidents, numbered from 1."""
 
     def __init__(self) -> None:
         self.number = 0
-        """That of the last one."""
+        """The number of the latest incident."""
         self.reported = 0
-        """The last one that was in the report of a check."""
+        """The number of the latest incident that a check has included in its report."""
         self._incidents: deque[Incident] = deque(maxlen=INCIDENTS_REMEMBERED)
 
     def note(self, incident: Incident) -> None:
@@ -33,7 +33,7 @@ class IncidentLog:
         self._incidents.append(incident)
 
     def behind(self, number: int, most: int) -> list[Incident]:
-        """Up to ``most`` of those that follow the one with this number."""
+        """Up to ``most`` incidents after the incident with this number."""
         start = max(0, len(self._incidents) - max(0, self.number - number))
         return list(islice(self._incidents, start, start + most))
 

@@ -1,6 +1,7 @@
-"""The leader of one term: the parts that hold its tables, and the order in which they are updated.
+"""Assembles the components of one leader, and orders the updates of their tables.
 
-``sessions/`` and ``chunks/`` do not know each other. What concerns both meets here.
+``sessions/`` and ``chunks/`` do not depend on each other. This module coordinates what concerns
+both.
 """
 
 import logging
@@ -50,7 +51,7 @@ log = logging.getLogger(__name__)
 
 
 class Leader:
-    """Made from the state when a term begins, and dropped with the term."""
+    """The leader's components: built from the state when a term begins, and dropped at its end."""
 
     def __init__(
         self,
@@ -126,14 +127,15 @@ class Leader:
         )
 
     async def begin(self) -> None:
-        """Before any request is answered: log what this term needs. NOT_LEADER: it is over."""
+        """Log the entries that the term needs before it serves requests. Raises NOT_LEADER if the
+        term has ended."""
         if not self.state.totals.cluster:
             await perform_with_retry(self.driver, _format_cluster(self.config))
         await self.sessions.begin()
         await self.chunks.begin()
 
     async def run(self) -> None:
-        """For ever."""
+        """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.sessions.run)
             nursery.start_soon(self.budgets.run)
@@ -149,13 +151,13 @@ class Leader:
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]
     ) -> None:
-        """A session says what it holds: open files, and (inode, index, handle) of chunks that it
-        has reserved and not committed."""
+        """Restore what a session holds: its open files, and the (inode, index, handle) of its
+        uncommitted reserved chunks."""
         self.chunks.resume(session, reserved)
         self.sessions.resume(session, open_inodes)
 
     def follow(self, effects: Sequence[Effect]) -> None:
-        """Do what an applied entry asks for, before its proposer is answered."""
+        """Perform the effects of an applied entry, before its proposer gets the reply."""
         for effect in effects:
             if isinstance(effect, Orphaned):
                 self.sessions.orphans.orphaned(effect.inode)
@@ -172,12 +174,12 @@ class Leader:
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
             elif isinstance(effect, LocksGranted):
-                # A client that misses the notice asks.
+                # A client that misses the notification polls.
                 notice = locks.LocksGranted(effect.session, effect.grants)
                 self.connections.tell(effect.session, notice)
 
     def _end_session(self, session: int, *, expired: bool) -> None:
-        """Changes that wait for the session are woken last, when no table has it any more."""
+        """Remove a session from all tables. Changes that wait for it are woken last."""
         if expired:
             log.info("session %d has expired", session)
         self.chunks.end_session(session, expired=expired)

@@ -1,4 +1,4 @@
-"""The requests of maintenance mode, and whether the cluster can do without some servers."""
+"""Answers the requests of maintenance mode, and checks that the cluster can spare the servers."""
 
 from collections.abc import Collection, Iterator
 
@@ -23,20 +23,20 @@ from .server_list import all_servers, group_of, inode_list, live_places, server_
 
 
 class MaintenanceMode:
-    """The answers of one leader."""
+    """Maintenance mode under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self._windows = leader.windows
         self._deciding = trio.Lock()
-        """Two windows that are safe alone may not be safe together."""
+        """Serialises changes: two windows that are safe separately may be unsafe together."""
 
     def list_all(self, request: ListMaintenance) -> Answer:
-        """See the request."""
+        """Answer a ``ListMaintenance``."""
         return self._answer([])
 
     async def start(self, request: StartMaintenance) -> Answer:
-        """See the request."""
+        """Answer a ``StartMaintenance``."""
         if not DURATION_MIN_MS <= request.duration_ms <= DURATION_MAX_MS:
             raise TideError(Code.INVALID, "a maintenance window lasts from 1 second to 7 days")
         self._leader.state.precheck(SetWindows([]))
@@ -58,7 +58,7 @@ class MaintenanceMode:
         return self._answer(risks, unreachable)
 
     async def stop(self, request: StopMaintenance) -> Answer:
-        """See the request."""
+        """Answer a ``StopMaintenance``."""
         await self._windows.set(request.servers, 0)
         return self._answer([])
 
@@ -74,7 +74,7 @@ class MaintenanceMode:
         for voters in (group.configuration.voters, group.configuration.voters_before):
             left = sum(one not in absent and not group.is_down(one) for one in voters)
             if new.intersection(voters) and left <= len(voters) // 2:
-                yield f"{left} of {len(voters)} metaservers would be left, which is no majority"
+                yield f"{left} of {len(voters)} metaservers would be left, which is not a majority"
 
     async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
         state, servers = self._leader.state, self._leader.chunks.servers

@@ -1,8 +1,8 @@
-"""The maintenance windows under one leader, and their countdown.
+"""Tracks and counts down the maintenance windows under one leader.
 
-The state has the remaining time of each window, not its end. The leader counts down on its
-monotonic clock and logs the remainder regularly, so no time of day is involved. A failover
-lengthens a window by at most ``LOG_EVERY_MS`` and the time without a leader.
+The state stores the remaining time of each window, not its end. The leader counts down on its
+monotonic clock and logs the remainder regularly, so the wall clock is not involved. A failover
+lengthens a window by at most ``LOG_EVERY_MS`` plus the time without a leader.
 """
 
 import logging
@@ -64,7 +64,7 @@ class MaintenanceWindows:
         self._changed.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Count down the windows, until cancelled."""
         while True:
             self._changed = trio.Event()
             if not self._ends_ns:
@@ -76,7 +76,8 @@ class MaintenanceWindows:
                 await self._count_down()
 
     async def _count_down(self) -> None:
-        """A window also ends when the log has no space for that."""
+        """Log the remaining times. A window ends on time even if the log has no space for the
+        entry."""
         self._chunks.set_maintenance(self.remaining_ms())
         before = set(self._ends_ns)
         try:

@@ -1,4 +1,4 @@
-"""GetMember and GetMetrics: one member as it sees itself and the group."""
+"""Answers GetMember and GetMetrics from one member's view of itself and the group."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ NEVER_MS = -1
 
 
 class MemberView:
-    """What a member reports of itself, whether it leads or not."""
+    """What a member reports about itself, whether or not it leads."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class MemberView:
         pid: int,
         duplicates: Callable[[], list[str]] = list,
     ) -> None:
-        """``duplicates``: a sentence for each member whose id a second process claims."""
+        """``duplicates`` returns a sentence for each member whose id a second process claims."""
         self.duplicates = duplicates
         self.server = config.server
         self.recalls = RecallStatistics()
@@ -51,13 +51,14 @@ class MemberView:
         return next((p.host for p in self.configuration().places if p.server == server), "")
 
     def configuration(self) -> Configuration:
-        """The one in force. Addresses in this member's configuration file take precedence."""
+        """The configuration in force. Addresses in this member's configuration file take
+        precedence."""
         now = self._driver.core.configuration
         places = [self._places.get(place.server, place) for place in now.places]
         return msgspec.structs.replace(now, places=places)
 
     def status(self) -> MemberStatus:
-        """As it is now."""
+        """The current status of this member."""
         driver, core = self._driver, self._driver.core
         return MemberStatus(
             cluster=self._config.cluster,
@@ -80,21 +81,21 @@ class MemberView:
         )
 
     def storage_problem(self) -> str:
-        """Why this member cannot make checkpoints, for a person; empty: it can."""
+        """A message on why this member cannot create checkpoints; empty if it can."""
         why = self._checkpointer.problem
         return f"no checkpoint of the metadata can be made, so its log grows: {why}" if why else ""
 
     def storage_note(self) -> str:
-        """A note that there is little room for checkpoints; empty: there is enough."""
+        """A note that space for checkpoints is low; empty if there is enough."""
         if not self._checkpointer.is_cramped:
             return ""
         return (
-            f"the disk with the metadata ({self._config.data}) has little room: it does without a"
+            f"the disk with the metadata ({self._config.data}) is low on space: it holds no"
             " second checkpoint"
         )
 
     def metrics(self) -> Metrics:
-        """Of this process; `fs/metrics/catalog.py` says what each is."""
+        """The metrics of this process, as described in `fs/metrics/catalog.py`."""
         core, totals = self._driver.core, self._driver.state.totals
         behind = [core.next_index - 1 - found.match_index for found in core.progress().values()]
         age_ns = self._clock.wall_ns() - self._checkpointer.checkpoint_ns

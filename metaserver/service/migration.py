@@ -1,5 +1,5 @@
-"""The leader's background work on the records of cluster version 3: the migration, and the
-propagation of directory sizes."""
+"""Runs the migration to cluster version 3, and the propagation of directory sizes, on the
+leader."""
 
 import logging
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ class Migration:
         self._once = Once(log)
 
     async def run(self) -> None:
-        """For ever."""
+        """Migrate and propagate periodically, until cancelled."""
         while True:
             try:
                 await self._migrate()
@@ -49,7 +49,7 @@ class Migration:
                 log.info("the migration to cluster version %d is complete", BACK_REFERENCES)
 
     async def _propagate(self) -> None:
-        """Under load the sizes never settle, so each round is bounded."""
+        """Propagate directory sizes. Under load they never settle, so each round is bounded."""
         for _ in range(PROPAGATIONS_PER_ROUND):
             if self._state.tables.sizes.is_settled:
                 return
@@ -62,7 +62,7 @@ class Migration:
 
     @property
     def _records_left(self) -> int:
-        """An estimate: one name for each inode."""
+        """An estimate of the records still to migrate, assuming one name for each inode."""
         totals = self._state.totals
         return max(1, 2 * totals.inodes - totals.migrated)
 

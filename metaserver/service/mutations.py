@@ -1,8 +1,9 @@
-"""Mutations, exactly once: refused early, logged, answered. A repetition gets the first answer.
+"""Executes mutations exactly once: checks, logs and answers them. A retry gets the first reply.
 
-A (session, slot) has one mutation in flight (RFC 8881 section 2.10.6). A repetition of it is one of
-four: still in flight (it waits for the same answer), answered from the log (the state has the
-reply), refused without an entry (the refusal is remembered here), or older than the slot.
+Each (session, slot) has one mutation in flight (RFC 8881 section 2.10.6). A retry finds its
+mutation in one of four states: in flight (the retry waits for the same reply), applied (the state
+has the reply), refused without an entry (this module caches the error), or older than the slot's
+sequence.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ from .validation import check_files, for_log, validate
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
-"""Gets the outcome, and whether it is new: else it is the answer to an earlier repetition."""
+"""Receives the outcome, and whether it is new rather than a replay of an earlier reply."""
 
 _SENT_AGAIN = frozenset(
     {Code.BUSY, Code.UNAVAILABLE, Code.NOT_LEADER, Code.TIMED_OUT, Code.DISCONNECTED}
 )
-"""Refusals after which a client sends the very same mutation once more."""
+"""The errors after which a client resends the same mutation."""
 
 
 class _InFlight:
-    """A mutation that is not answered yet, and the repetitions that wait with it."""
+    """An unanswered mutation, and the retries that wait for its reply."""
 
     def __init__(self, sequence: int, pending: PendingChange, done: Done) -> None:
         self.sequence = sequence
@@ -56,7 +57,7 @@ class _InFlight:
 
 
 class _Refused:
-    """The last mutation of a slot that was answered with an error and left no entry."""
+    """The last mutation of a slot that was refused without a log entry."""
 
     def __init__(self, sequence: int, error: TideError) -> None:
         self.sequence = sequence
@@ -95,9 +96,11 @@ class Mutations:
     def submit(
         self, mutation: Mutation | None, request: Change[Any], payload: Buffer, done: Done
     ) -> Awaitable[None] | None:
-        """Carry out a change. ``done`` gets the outcome, now or later; what refuses it is raised.
+        """Execute a change. ``done`` receives the outcome, now or later; an immediate refusal is
+        raised.
 
-        Await the result, if there is one: promises are recalled first."""
+        If the result is not None, await it: leases must be recalled first.
+        """
         mutation = self._check(mutation, request)
         slot = mutation.session, mutation.slot
         in_flight = self._in_flight.get(slot)
@@ -118,14 +121,14 @@ class Mutations:
         return self._propose(mutation, self._budgets.admitted(request), payload, done)
 
     def moved(self, session: int) -> None:
-        """The session continues on another connection than the one on which it has asked."""
+        """Detach the mutations in flight of a session that has moved to another connection."""
         for slot in range(SESSION_SLOTS):
             in_flight = self._in_flight.get((session, slot))
             if in_flight is not None:
                 self._coherence.detach(in_flight.pending)
 
     def end_session(self, session: int) -> None:
-        """The session is over: nothing of it can be repeated."""
+        """Forget the slots of an ended session, which cannot retry anything."""
         self._refused.pop(session, None)
         for slot in range(SESSION_SLOTS):
             self._over_quota.pop((session, slot), None)
@@ -191,8 +194,9 @@ class Mutations:
     async def _propose_later(
         self, mutation: Mutation, request: Change[Any], payload: Buffer, in_flight: _InFlight
     ) -> None:
-        """Recall promises first. The state may have changed by then, so it is checked again. So may
-        the session: its client has been told that it is over, and may have done the same anew."""
+        """Recall leases, then propose the change. The state is checked again, because it may have
+        changed meanwhile. So is the session: its client may have learned that it has ended, and
+        repeated the change in a new session."""
         try:
             await self._coherence.wait_free(in_flight.pending)
             self._check_alive(mutation.session)
@@ -207,7 +211,8 @@ class Mutations:
             in_flight.answer(error)
 
     def _precheck(self, mutation: Mutation, request: Change[Any], payload: Buffer) -> None:
-        """Raise what must fail on the state as it is. A change without an effect needs no entry."""
+        """Raise the error of a change that must fail on the current state, so that it needs no
+        entry."""
         for step in _steps(request):
             if isinstance(step, Commit):
                 self._chunks.check_commit(mutation.session, step)
@@ -224,8 +229,8 @@ class Mutations:
         check_files(self._state, request)
 
     def _may_fit_soon(self, mutation: Mutation) -> bool:
-        """Whether files that were just deleted are about to give room back, as they do at once on a
-        local disk. A mutation waits for that once, and not for long."""
+        """Whether recently deleted files are about to release space, which a local file system does
+        immediately. A mutation waits for that only once, and briefly."""
         now_ns, slot = self._clock.now_ns(), (mutation.session, mutation.slot)
         sequence, since_ns = self._over_quota.get(slot, (0, 0))
         if sequence != mutation.sequence:
@@ -256,7 +261,7 @@ class Mutations:
         self._coherence.proposed(in_flight.pending)
 
     def _remember(self, mutation: Mutation, error: TideError) -> None:
-        """A delayed repetition of what was refused must not be carried out later."""
+        """Cache a refusal, so that a delayed retry of the mutation is not applied later."""
         if error.code not in _SENT_AGAIN:
             slots = self._refused.setdefault(mutation.session, {})
             slots[mutation.slot] = _Refused(mutation.sequence, error)
@@ -267,7 +272,7 @@ class Mutations:
             assert isinstance(reply, Entry | Node)
             self._sessions.open_files.open(session, reply.attributes.inode)
         elif isinstance(request, SetVolume):
-            self._chunks.changed()  # more copies may be wanted, or fewer
+            self._chunks.changed()  # the replica count may have changed
         elif isinstance(request, RemoveVolume):
             self._volume_remover.volume_removed()
         elif isinstance(request, SetSchedule):
@@ -281,7 +286,8 @@ class Mutations:
 
 
 def _steps(request: Change[Any], reply: Message | None = None) -> list[Change[Any]]:
-    """The change, or those in its batch; with the ``reply``, those that were carried out."""
+    """The change itself, or the changes in its batch. With ``reply``, only those that were
+    applied."""
     if not isinstance(request, Reintegrate):
         return [request]
     refused = {one.at for one in reply.refused} if isinstance(reply, Reintegrated) else ()
@@ -298,6 +304,6 @@ def _check_size(request: Change[Any], payload: Buffer) -> None:
     if len(payload) > ENTRY_PAYLOAD_MAX_BYTES:
         raise TideError(
             Code.TOO_LARGE,
-            f"{type(request).__name__} with {len(payload)} bytes beside it (the limit is"
+            f"{type(request).__name__} with {len(payload)} bytes of payload (the limit is"
             f" {ENTRY_PAYLOAD_MAX_BYTES} bytes)",
         )

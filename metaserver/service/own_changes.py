@@ -1,4 +1,4 @@
-"""Changes that the leader makes by itself, to inodes that clients may have cached."""
+"""Applies the leader's own changes to inodes that clients may have cached."""
 
 from typing import Any
 
@@ -9,12 +9,12 @@ from ..sessions.counted_marks import NO_SESSION
 
 
 async def perform_own(driver: Driver, coherence: Coherence, change: Change[Any]) -> None:
-    """Recall the leases that a change affects, then apply it. TideError: it was refused."""
+    """Recall the leases that a change affects, then apply it. Raises TideError if it is refused."""
     pending = coherence.begin(NO_SESSION, change)
     try:
         await coherence.wait_free(pending)
-        driver.state.precheck(change)  # members of earlier releases may not know it
-        coherence.proposed(pending)  # at once: no other task runs before ``perform``
+        driver.state.precheck(change)  # members of earlier releases may not know the entry
+        coherence.proposed(pending)  # no other task runs between this and ``perform``
         await driver.perform(change)
     finally:
         coherence.end(pending)

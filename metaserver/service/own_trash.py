@@ -1,7 +1,7 @@
-"""A program that writes to ``.trash`` at the top of a volume gets a real directory of that name.
+"""Creates a real ``.trash`` directory at the top of a volume when a program writes to that name.
 
-cp(1) and rsync(1) find the virtual directory, and do not create the ``.trash`` of the tree that
-they copy. So the leader creates it for the first change that is addressed to the virtual one.
+cp(1) and rsync(1) find the virtual directory, and so do not create the ``.trash`` of the tree that
+they copy. The leader creates it on the first change that is addressed to the virtual directory.
 """
 
 from typing import Any
@@ -36,7 +36,7 @@ def is_in_virtual_trash(request: meta.Change[Any]) -> bool:
 async def redirected(
     leader: Leader, request: meta.Change[Any], access: Access | None
 ) -> meta.Change[Any]:
-    """The same change, of the real directory. ``access``: the limits of the client, if any."""
+    """The same change, addressed to the real directory. ``access``: the client's limits, if any."""
     state, field = leader.state, _DIRECTORY_FIELD[type(request)]
     volume = split(getattr(request, field))[1]
     root = state.attributes(volume)

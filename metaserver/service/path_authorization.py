@@ -1,8 +1,8 @@
-"""Permissions along the whole path, for machines with limited access.
+"""Checks permissions along the whole path, for machines with limited access.
 
-A request needs a path to each of its inodes (`metaserver/state/path_rights.py`), unless its session
-uses the inode already: it has the file open, or holds a lease under which it can open or change the
-file without a request. A session gets neither without a path.
+A request needs a permitted path to each of its inodes (`metaserver/state/path_rights.py`), unless
+its session already uses the inode: it has the file open, or holds a lease under which it can open
+or change the file without a request. A session obtains neither without a path.
 """
 
 from __future__ import annotations
@@ -29,34 +29,35 @@ from .validation import validate
 
 LINKS_REMEMBERED_MAX = 100_000
 VERIFIED_MAX = 1_024
-"""Of the inodes that a session resumes with, the others need a path at their next use."""
+"""The most inodes that are verified when a session resumes. The rest need a path at their next
+use."""
 
 LISTS = (leases.ClaimFree, leases.Confirm, leases.GetContents)
-"""What is asked about several inodes is answered for those that the machine may use."""
+"""Requests about several inodes, which are answered only for those that the machine may use."""
 _WITHOUT_PATH = (meta.ResumeSession, locks.Unlock, locks.Withdraw)
 _REFUSED = meta.SetAttributes(0)
-"""Takes the place of a change in a batch. There is no inode 0, so ``apply`` refuses it."""
+"""Replaces a forbidden change in a batch. Inode 0 does not exist, so ``apply`` refuses it."""
 
 
 class PathAuthorization:
-    """The decisions of one leader. Until the migration is complete, every request passes."""
+    """The path checks of one leader. Until the migration is complete, every request passes."""
 
     def __init__(self, state: State, sessions: SessionManager) -> None:
         self._state = state
         self._sessions = sessions
         self._unverified: dict[int, set[int]] = {}
-        """By session: inodes that it has reported as in use, without a path to them."""
+        """By session: the inodes that it has reported as in use, without a verified path."""
         self._links: dict[tuple[int, int], int] = {}
         """By machine and inode with many links: the directory in which the machine found it."""
 
     def check(self, access: Access, request: Request[Any], session: int) -> None:
-        """TideError: the session has no path to an inode of the request."""
+        """Raise TideError if the session has no path to an inode of the request."""
         if not self._applies or isinstance(request, _WITHOUT_PATH):
             return
         if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_kept_for(
             access.number, request.inode
         ):
-            return  # the machine had the file in use when it asked first
+            return  # the machine had the file in use at its first request
         paths = PathRights(self._state, access)
         for inode in inodes_of(request):
             if (refusal := self._refusal(paths, access, session, inode)) is not None:
@@ -65,7 +66,7 @@ class PathAuthorization:
             raise TideError(Code.NO_ENTRY, f"{request.name!r} in directory {request.parent}")
 
     def admitted(self, access: Access, request: Request[Any], session: int) -> Request[Any]:
-        """The part of a request for which the session has paths, or TideError."""
+        """Return the part of a request for which the session has paths, or raise TideError."""
         if not self._applies:
             return request
         paths = PathRights(self._state, access)
@@ -77,7 +78,7 @@ class PathAuthorization:
             return replace(request, inodes=[*filter(has_path, request.inodes[:CONFIRMED_MAX])])
         if isinstance(request, meta.NoteReadings):
             if len(request.readings) > READINGS_MAX:
-                raise TideError(Code.INVALID, f"more than {READINGS_MAX} readings")
+                raise TideError(Code.INVALID, f"more than {READINGS_MAX} atime updates")
             return replace(request, readings=[r for r in request.readings if has_path(r.inode)])
         if isinstance(request, meta.GetSpace) and access.directory and not has_path(request.inode):
             return replace(request, inode=access.directory)
@@ -87,8 +88,9 @@ class PathAuthorization:
         return request
 
     def resuming(self, access: Access, request: meta.ResumeSession) -> None:
-        """A session is about to get back its open files and leases. A new leader cannot verify that
-        the session had them, so only orphans, which cannot have a path, are taken on trust."""
+        """Verify the open files and leases that a session is about to reclaim. A new leader cannot
+        confirm that the session had them, so only orphans, which have no path, are accepted
+        unverified."""
         if not self._applies or not access.is_limited_by_path:
             return
         session, paths = request.session, PathRights(self._state, access)
@@ -128,7 +130,8 @@ class PathAuthorization:
                     del self._links[next(iter(self._links))]
 
     def may_lease(self, access: Access, reply: Message) -> bool:
-        """A directory without search permission can be listed, but is no path to its files."""
+        """Whether a reply may grant leases. A directory without search permission can be listed,
+        but gives no path to its files."""
         if not self._applies or not isinstance(reply, meta.Listing):
             return True
         tables = self._state.tables
@@ -142,7 +145,8 @@ class PathAuthorization:
     def _admitted_batch(
         self, paths: PathRights, access: Access, request: modlog.Reintegrate, session: int
     ) -> modlog.Reintegrate:
-        """No change opens a path for a later one, so all are judged by the present state."""
+        """Filter a batch. No change opens a path for a later one, so all are checked against the
+        current state."""
         validate(request)
         log = self._state.tables.modlogs.require(request.log)
         changes, overwritten = request.changes, request.overwritten
@@ -156,7 +160,7 @@ class PathAuthorization:
             )
 
         def admitted(made: modlog.Made) -> modlog.Made:
-            # The session gets a lease on each number that it says it creates.
+            # The session gets a lease on each inode number that it claims to create.
             is_own = made.inode in new or not isinstance(made.request, modlog.MAKING)
             if is_own and all(map(has_path, inodes_of(made.request))):
                 return made
@@ -178,7 +182,8 @@ class PathAuthorization:
         return refusal
 
     def _is_in_use(self, session: int, number: int) -> bool:
-        """A lease on a directory does not count: it would be a path to all names in there."""
+        """Whether the session has a file open or leased. A lease on a directory does not count,
+        because it would give a path to all its entries."""
         if number in self._unverified.get(session, ()):
             return False
         if not (
@@ -190,7 +195,8 @@ class PathAuthorization:
         return inode is not None and inode.kind is not Kind.DIRECTORY
 
     def _has_lease(self, session: int, inode: int, *, exclusive: bool = False) -> bool:
-        """Also during its recall, when the session sends its changes and reports open files."""
+        """Whether the session holds a lease. The lease counts during its recall, while the session
+        sends its changes and reports open files."""
         held = self._sessions.leases
         recalls = [one for one in held.pending(NO_SESSION, (inode,)) if one.session == session]
         if not exclusive:

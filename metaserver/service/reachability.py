@@ -1,6 +1,6 @@
-"""Whether servers accept connections at their recorded addresses.
+"""Probes whether servers accept connections at their recorded addresses.
 
-Heartbeats do not show that: a server sends them on a connection that it has opened itself, also
+Heartbeats do not show this: a server sends them on a connection that it has opened itself, even
 from a new address or through a firewall. Clients have only the recorded address.
 """
 
@@ -38,7 +38,8 @@ class Reachability:
         self._unreachable: dict[int, tuple[ServerPlace, str]] = {}
 
     def failure_of(self, place: ServerPlace) -> str:
-        """Why the last two probes of a server at these addresses failed; empty: they did not."""
+        """Why the last two probes of a server at these addresses failed; empty unless both
+        failed."""
         probed, why = self._unreachable.get(place.server, (None, ""))
         return why if probed == place else ""
 
@@ -78,20 +79,21 @@ class Reachability:
         return failed
 
     def _network_addresses(self, place: ServerPlace) -> list[str]:
-        """The leader's machine cannot lose its loopback addresses, so those need no probe."""
+        """The addresses to probe. The leader's machine cannot lose its loopback addresses, so those
+        are skipped."""
         found = [one for one in place.addresses if one.startswith("tcp:")]
         is_local = place.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
         return [] if is_local else found[:ADDRESSES_PROBED_MAX]
 
     async def _failure_at(self, server: int, address: str) -> str:
-        """Why a handshake with the server fails; empty: it succeeds."""
+        """Why a handshake with the server fails; empty if it succeeds."""
         why = f"{address} does not answer within {PROBE_TIMEOUT_MS} ms"
         with trio.move_on_after(PROBE_TIMEOUT_MS / 1000):
             async with trio.open_nursery() as nursery:
                 try:
                     peer = await connect(self._ports, address, self._hello, no_requests, nursery)
                 except TideError as error:
-                    # A chunkserver refuses a metaserver that it has not been told about yet.
+                    # A chunkserver refuses a metaserver that it does not know yet.
                     why = "" if error.code is Code.ACCESS_DENIED else error.detail or str(error)
                 else:
                     other = server_name(ServerId(peer.remote.server))

@@ -56,7 +56,8 @@ class _View(NamedTuple):
 
 
 class Renewals:
-    """That of one member. ``network``: its own; None if TLS is not its business."""
+    """The renewals on one member. ``network`` is its own network, or None if it does not manage
+    TLS."""
 
     def __init__(
         self, cluster: str, driver: Driver, transport: Transport, network: IdentityNetwork | None
@@ -73,7 +74,8 @@ class Renewals:
             network.admits = self._admits
 
     async def run(self) -> None:
-        """Wake pending requests after each change, and renew this member. For ever."""
+        """Wake pending requests after each change, and renew this member's identity, until
+        cancelled."""
         async with trio.open_nursery() as nursery:
             if self._network is not None:
                 nursery.start_soon(Renewer(self._network).run_with, self._renew_own)
@@ -82,7 +84,8 @@ class Renewals:
                 await trio.sleep(POLL_S)
                 self._refresh()
                 has_leader = bool(self._driver.core.leader)
-                if had_leader and not has_leader:  # removed or cut off: others must be asked
+                # removed or partitioned: clients must try other members
+                if had_leader and not has_leader:
                     self._wake()
                 had_leader = has_leader
 
@@ -91,7 +94,7 @@ class Renewals:
         self._changed = trio.Event()
 
     def _refresh(self) -> tuple[_View, Renewal] | None:
-        """The present view and the common part of all replies; None: there is no authority."""
+        """The current view and the common part of all replies; None without an authority."""
         state = self._driver.state
         authority = state.authority()
         if authority is None:
@@ -108,8 +111,9 @@ class Renewals:
         return self._signed
 
     def _admits(self, other: Presented) -> bool:
-        """During a replacement, a client of the old authority must have a recorded key. Servers
-        are checked against the pins in the files, which are in force before the state is."""
+        """Whether to accept a peer. During a replacement, a client of the old authority must have a
+        recorded key. Servers are checked against the pins in the files, which take effect before
+        the state is loaded."""
         if self._signed is None or other.speaker.role != CLIENT:
             return True
         view = self._signed[0]
@@ -144,7 +148,7 @@ class Renewals:
             raise
 
     async def _forward_refused(self, request: Renew) -> None:
-        """Let the leader refuse the key, too: its health checks report that."""
+        """Forward a refused request to the leader, so that its health checks report the key."""
         leader = None if self._driver.leads() else self._transport.peer(self._driver.core.leader)
         if leader is not None:
             with suppress(TideError), trio.move_on_after(FORWARD_REFUSAL_S):
@@ -159,7 +163,7 @@ class Renewals:
         return await self._renew(request, "", may_forward=True)
 
     async def _renew(self, request: Renew, origin: str, *, may_forward: bool) -> Renewal:
-        async with self._turn:  # a change wakes all machines: one signature per turn of the loop
+        async with self._turn:  # a change wakes all machines: sign once per event loop iteration
             await trio.lowlevel.checkpoint()
             signed, changed = self._refresh(), self._changed
             if signed is None:
@@ -175,10 +179,10 @@ class Renewals:
         except TideError as error:
             if is_current or not self._records_of(holder):
                 raise
-            log.debug("a stage is not recorded: %s", error)  # the holder reports the next one
+            log.debug("a stage is not recorded: %s", error)  # the holder will report the next stage
         if not request.wait or not is_current:
             return reply
-        await self._driver.confirm()  # nobody should wait at a member that is cut off or removed
+        await self._driver.confirm()  # no request should wait at a partitioned or removed member
         with trio.move_on_after(RENEW_WAIT_MS / 1000):
             await changed.wait()
         return await self._renew(replace(request, wait=False), origin, may_forward=may_forward)
@@ -194,7 +198,8 @@ class Renewals:
             await leader.call(replace(request, wait=False))
 
     def _verified(self, request: Renew, view: _View) -> Presented:
-        """The certificate in a request, whose holder belongs to the cluster and has signed."""
+        """Return the certificate in a request, after checking that its holder belongs to the
+        cluster and has signed the request."""
         longest = max(len(request.certificate), len(request.sponsor))
         if longest > CERTIFICATE_MAX_BYTES or len(request.stage) != KEY_ID_BYTES:
             raise TideError(Code.INVALID, "that is not the report of an identity")
@@ -232,7 +237,7 @@ class Renewals:
     def _entries(
         self, request: Renew, holder: Presented, view: _View, origin: str
     ) -> list[RecordKey]:
-        """What a report changes in the state. ACCESS_DENIED: its key is not accepted."""
+        """The entries that record a report. Raises ACCESS_DENIED if its key is not accepted."""
         speaker, role = holder.speaker, _role_of(holder.speaker)
         is_open = (
             view.rotation.phase is Phase.STEADY and holder.issuer == view.authority.certificate
@@ -261,7 +266,7 @@ class Renewals:
             return [RecordKey(record, is_vouched=False)]
         code = readmission_code(role, speaker.number, holder.key)
         self._once.warn(code, "refused to renew %s %016x: unknown key", role, speaker.number)
-        if role != OWNER_ROLE:  # ``_belongs`` bounds the number of the others
+        if role != OWNER_ROLE:  # ``_belongs`` bounds the number of entries for the other roles
             refusal = holder.key, trio.current_time()
             self._driver.refused_keys[role, speaker.number, is_open] = refusal
         why = "has another key for it" if is_open else "has replaced its certificate authority"
@@ -272,8 +277,8 @@ class Renewals:
         )
 
     def _may_learn(self, speaker: Speaker) -> bool:
-        """A key that was recorded for a token is never replaced by use. Other servers get a new
-        key whenever their identity is issued again."""
+        """Whether a key may be recorded on first use. A key that was recorded for a token is never
+        replaced this way. Other servers get a new key whenever their identity is reissued."""
         state = self._driver.state
         if state.tables.key_records.get(speaker.role, speaker.number) is None:
             return True
@@ -295,7 +300,8 @@ class Renewals:
             authority = Authority(rotation.successions[-1].certificate, rotation.next_key)
         if speaker.role != CLIENT and not speaker.machine:
             for access in self._driver.state.accesses():
-                if speaker[1:3] in access.servers:  # it would outlive the access of its machine
+                # the identity would outlive its machine's access
+                if speaker[1:3] in access.servers:
                     raise TideError(Code.INVALID, f"that server belongs to {access.name}")
         return issue(authority, speaker, holder.public_key)
 

@@ -1,5 +1,8 @@
-"""The leader's part of replacing the certificate authority: it begins on request, and advances when
-all holders have completed a phase. The progress is in the state, so any leader continues it."""
+"""Drives the replacement of the certificate authority on the leader.
+
+A replacement begins on request, and advances when all holders have completed a phase. The progress
+is in the state, so any leader can continue it.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 class AuthorityReplacement:
-    """That of one member; it acts only while the member leads."""
+    """Runs on every member, and acts only while the member leads."""
 
     def __init__(
         self, config: MetaserverConfig, driver: Driver, transport: Transport, clock: Clock
@@ -122,7 +125,7 @@ class AuthorityReplacement:
     # --- phases ------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Advance a replacement whenever this member leads. For ever."""
+        """Advance a replacement whenever this member leads, until cancelled."""
         seen, since_s = None, 0.0
         while True:
             await self._driver.wait_leading()

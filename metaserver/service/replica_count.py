@@ -1,4 +1,4 @@
-"""The cluster's replica count: how many replicas the cluster can hold, and setting the count."""
+"""Validates and sets the cluster's replica count."""
 
 from collections.abc import Iterator
 
@@ -29,7 +29,7 @@ def _ip_addresses(record: ServerRecord) -> frozenset[str]:
 
 
 def _chunkservers(state: State) -> list[ServerRecord]:
-    """Up or down, except those that are being drained."""
+    """The chunkservers, up or down, except those that are being drained."""
     draining = state.draining()
     return [
         one for one in state.servers() if one.role == CHUNKSERVER and one.server not in draining
@@ -37,7 +37,7 @@ def _chunkservers(state: State) -> list[ServerRecord]:
 
 
 async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
-    """See the request."""
+    """Answer a ``SetReplicaCount``."""
     state, entry = leader.state, ChooseReplicaCount(request.replicas)
     state.precheck(entry)
     await leader.chunks.wait_settled()

@@ -1,6 +1,7 @@
-"""Every request that a leader answers, and what answers it. The handler for the RPC shell.
+"""Dispatches every request that the leader answers. This is its handler for the RPC shell.
 
-Reads are answered at once from the applied state, so nothing is ever seen that is not durable.
+Reads are answered immediately from the applied state, so they never return anything that is not
+durable.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ log = logging.getLogger(__name__)
 
 
 class Caller(NamedTuple):
-    """Who sent a request, and by what a repetition of a change is recognized."""
+    """The sender of a request, and the identity by which a retried change is recognised."""
 
     peer: Peer
     mutation: Mutation | None
@@ -78,7 +79,7 @@ def _machine(caller: Caller) -> int:
 
 
 class Service:
-    """One leader's answers."""
+    """Answers requests under one leader."""
 
     def __init__(self, leader: Leader, view: MemberView) -> None:
         self._leader = leader
@@ -102,7 +103,7 @@ class Service:
         self._authorization = Authorization(leader.state, leader.sessions)
         self._incidents = leader.incidents
         self._resuming: dict[Peer, meta.ResumeSession] = {}
-        """The parts so far of a ResumeSession that comes in several."""
+        """The parts received so far of each multi-part ResumeSession."""
         administration = ChunkserverAdministration(leader)
         maintenance = MaintenanceMode(leader)
         self._clients = ClientAdministration(leader)
@@ -195,7 +196,7 @@ class Service:
             await recalling
 
     def _reply(self, incoming: Incoming, answer: Answer) -> None:
-        """Send an answer that was found at this moment, and promise it if possible."""
+        """Send a reply that was computed at this moment, with leases if possible."""
         message, payload = answer
         if isinstance(message, Volumes):
             message = self._authorization.visible(incoming.peer, message)
@@ -225,7 +226,7 @@ class Service:
         return done
 
     def disconnected(self, peer: Peer) -> None:
-        """A connection is closed."""
+        """Clean up after a closed connection."""
         self._resuming.pop(peer, None)
         self._connections.drop(peer)
         self._clients.disconnected(peer)
@@ -233,7 +234,7 @@ class Service:
             self._chunks.disconnected(peer)
 
     def _admitted(self, request: Request[Any], caller: Caller) -> Request[Any]:
-        """The request, as far as its sender may ask it."""
+        """The part of the request that its sender is authorised to make."""
         access = self._authorization.limits(caller.peer)
         if access is None:
             return request
@@ -263,7 +264,7 @@ class Service:
         if access is None:
             return self._coherence.read(session, request, answer)
 
-        def checked() -> Answered:  # what is recalled first may change the permissions
+        def checked() -> Answered:  # a recall may have changed the permissions
             self._authorization.check_read(access, request, session)
             return answer()
 
@@ -284,7 +285,7 @@ class Service:
         return Execution(parse(request), perform_later if is_limited else perform).start()
 
     async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
-        """A change that is a step of a compound."""
+        """Execute a change that is a step of a compound."""
         finished = trio.Event()
         outcomes: list[Message | TideError] = []
 
@@ -299,7 +300,7 @@ class Service:
         return _as_answer(outcomes[0])
 
     async def _create_snapshot(self, request: CreateSnapshot, caller: Caller) -> Answer:
-        """It is recognized by its nonce when it is repeated."""
+        """Answer a ``CreateSnapshot``. A retry is recognised by its nonce."""
         return Answer(await self._leader.snapshots.create(request))
 
     def _change_as_owner(self, request: own_snapshots.OwnerChange, caller: Caller) -> Answered:
@@ -309,12 +310,12 @@ class Service:
 
     def _open(self, request: meta.Open, caller: Caller) -> Answered:
         session = self._session(caller)
-        if is_in_snapshot(request.inode):  # nothing there is deleted because nobody has it open
+        if is_in_snapshot(request.inode):  # deletion in a snapshot does not depend on open files
             return opened(self._state, request)
         return self._read(request, caller, lambda: self._open_now(request, session))
 
     def _open_now(self, request: meta.Open, session: int) -> Answer:
-        self._check_alive(session)  # it may have ended while a recall was waited for
+        self._check_alive(session)  # the session may have ended during a recall
         open_files = self._sessions.open_files
         inode = request.inode
         if open_files.settled and not open_files.is_open(inode) and self._state.has_no_name(inode):
@@ -326,7 +327,7 @@ class Service:
     async def _without_bytes(self, request: meta.Open | meta.GetContent, peer: Peer) -> Answer:
         session = self._session(Caller(peer, None))
 
-        def checked() -> Answer:  # what is recalled first may change the permissions
+        def checked() -> Answer:  # a recall may have changed the permissions
             if not self._authorization.is_write_only(peer, request.inode):
                 self._admitted(request, Caller(peer, None))
             if isinstance(request, meta.Open):
@@ -392,7 +393,7 @@ class Service:
         for inode in (*(one.inode for one in known), *filter(is_in_snapshot, wanted)):
             try:
                 reply, inline = READS[meta.GetContent](self._state, meta.GetContent(inode, 0))
-            except TideError:  # it is no file, or its snapshot is gone
+            except TideError:  # not a file, or its snapshot is removed
                 continue
             if isinstance(reply, meta.Content) and reply.inline:
                 found.attributes.append(reply.attributes)
@@ -403,7 +404,8 @@ class Service:
     # --- sessions ----------------------------------------------------------------------------
 
     def _session(self, caller: Caller) -> int:
-        """The session in which a request is made. INVALID, SESSION_EXPIRED when there is none."""
+        """The session of a request. Raises INVALID if there is none, SESSION_EXPIRED if it has
+        ended."""
         session = self._connections.session_on(caller.peer)
         if not session:
             raise TideError(Code.INVALID, "open or resume a session on this connection first")
@@ -434,7 +436,7 @@ class Service:
         )
 
     def _bind(self, peer: Peer, session: int) -> None:
-        """The session continues on this connection."""
+        """Bind the session to this connection."""
         if self._connections.bind(session, peer):
             self._mutations.moved(session)
             record = self._state.session(session)
@@ -459,7 +461,8 @@ class Service:
             return self._alive()
         reserved = request.reserved
         if self._authorization.limits(caller.peer) is not None:
-            # It is not believed: these could be the chunks of others. It writes its bytes again.
+            # A limited machine could name the chunks of others, so only known reservations are
+            # accepted. The client writes the rest again.
             reserved = [one for one in reserved if one[2] in self._chunks.reservations]
         self._authorization.resuming(caller.peer, request)
         self._leader.resume(request.session, request.open_inodes, reserved)
@@ -469,8 +472,8 @@ class Service:
                 self._sessions.session_leases.revoke(request.session)
                 raise TideError(
                     Code.SESSION_EXPIRED,
-                    f"session {request.session} has not held inode {inode} exclusively all the"
-                    " time",
+                    f"session {request.session} has not held its write lease on inode {inode}"
+                    " continuously",
                 )
         return self._alive()
 
@@ -483,7 +486,7 @@ class Service:
         await self._driver.perform(EndSession(request.session, expired=False))
         return Answer(Done())
 
-    # --- exclusive promises ------------------------------------------------------------------
+    # --- write leases ------------------------------------------------------------------------
 
     async def _claim(self, request: Claim, caller: Caller) -> Answer:
         session, inode = self._claimer(caller), request.inode
@@ -507,7 +510,7 @@ class Service:
         session = self._session(caller)
         if self._recalls.session_on(caller.peer) != session:
             raise TideError(
-                Code.INVALID, f"session {session} was opened without promises: it can claim nothing"
+                Code.INVALID, f"session {session} was opened without leases: it cannot acquire one"
             )
         return session
 
@@ -527,7 +530,8 @@ class Service:
         return Answer(chunk_messages.Registered(heartbeat_ms, leader.term, keys, floor, retired))
 
     def _chunkserver(self, caller: Caller) -> int:
-        """The chunkserver that is registered on this connection. INVALID when there is none."""
+        """The chunkserver that is registered on this connection. Raises INVALID if there is
+        none."""
         server = caller.peer.remote.server
         if self._chunks.connections.get(server) is not caller.peer:
             raise TideError(Code.INVALID, "register on this connection first")
@@ -557,8 +561,8 @@ def _as_answer(outcome: Message | TideError) -> Answer:
 
 
 def _tells_of_trash(request: Request[Any], number: int, reply: Message) -> bool:
-    """Whether the answer is about names in the trash. They come and go without a recall. The
-    attributes of a file there are checked by each lookup."""
+    """Whether the reply is about directory entries in the trash, which change without a recall. The
+    attributes of a file in the trash are revalidated by each lookup."""
     if type(request) is meta.Lookup:
         return is_in_trash(number) or request.name in TRASH_NAMES
     if not is_in_trash(number):

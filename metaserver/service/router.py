@@ -1,7 +1,8 @@
-"""The handler of all connections of a member: routes each request to what answers it.
+"""Routes each request on a member's connections to its handler.
 
-Some requests any member answers, the others only the leader. Before a reply is read from the state
-it is proved that no other member leads, by a lease or a round of heartbeats. So no reply is stale.
+Any member answers some requests; only the leader answers the rest. Before a reply is read from the
+state, the leader lease or a round of heartbeats proves that no other member leads, so no reply is
+stale.
 """
 
 from collections.abc import Awaitable, Callable
@@ -56,7 +57,7 @@ from .state_check import StateChecks
 from .term import Term
 
 SOON_MS = 20
-"""When to ask again while a leader is being elected, or was just elected."""
+"""The retry delay for clients during an election, or just after it."""
 
 Answering = Awaitable[None] | None
 
@@ -85,8 +86,8 @@ class Router:
         self.backups = Backups(driver)
         self.fencing = Fencing(driver, transport, view.server)
         self._term: Term | None = None
-        self._peers: dict[Peer, None] = {}  # in the order in which they came
-        """Connections of clients and chunkservers: they are closed when a term ends."""
+        self._peers: dict[Peer, None] = {}  # in order of arrival
+        """The connections of clients and chunkservers, which are closed when a term ends."""
         self._leads = trio.Event()
         self._handing_over = 0
         self._handed_over = trio.Event()
@@ -148,7 +149,7 @@ class Router:
     # --- terms -------------------------------------------------------------------------------
 
     def begin_term(self, term: Term) -> None:
-        """This term answers requests from now on."""
+        """Route requests to this term from now on."""
         self._term = term
         self._monitor.set_term(term)
         self._leads.set()
@@ -158,18 +159,19 @@ class Router:
         await self._leads.wait()
 
     async def end_term(self) -> None:
-        """The term is over: clients and chunkservers are to look for the next leader."""
+        """End the term, and disconnect clients and chunkservers so that they find the next
+        leader."""
         self._term = None
         self._monitor.set_term(None)
         while self._handing_over:
             await self._handed_over.wait()
-        self._announce_members()  # this one may have been removed
+        self._announce_members()  # this member may have been removed
         reason = self._not_leader().detail
         for peer in [*self._peers]:
             peer.close(reason)
 
     async def keep_announcing_members(self) -> None:
-        """Tell clients and chunkservers of each change of members once it is in force. For ever."""
+        """Notify clients and chunkservers of each membership change in force, until cancelled."""
         while True:
             before = self._driver.core.configuration
             await self.wait_other_than(before)
@@ -186,18 +188,18 @@ class Router:
             peer.tell(notice)
 
     async def hand_over(self) -> None:
-        """Have another member lead, if this one does and another one can."""
+        """Transfer the leadership, if this member leads and another can take over."""
         if self._term is not None:
             with suppress(TideError):
                 await self._term.reconfiguration.transfer(0)
 
     def opened(self, peer: Peer) -> None:
-        """A connection was opened. Called by the RPC shell."""
+        """Register a new connection. Called by the RPC shell."""
         if peer.remote.role != METASERVER:
             self._peers[peer] = None
 
     async def watch(self, peer: Peer) -> None:
-        """Wait until a connection is closed, and note that."""
+        """Wait until a connection is closed, then clean up after it."""
         await peer.wait_closed()
         self._peers.pop(peer, None)
         if self._term is not None:
@@ -218,7 +220,7 @@ class Router:
             delay_ms=SOON_MS,
         )
 
-    # --- what must be confirmed --------------------------------------------------------------
+    # --- requests that need a confirmed state ------------------------------------------------
 
     async def _handle_confirmed(self, term: Term, incoming: Incoming) -> None:
         await self._driver.confirm()
@@ -229,13 +231,13 @@ class Router:
             await later
 
     async def _read(self, incoming: Incoming) -> None:
-        """A follower's strong read (Raft thesis section 6.4)."""
+        """Answer a linearizable read on a follower (Raft thesis section 6.4)."""
         await self._driver.confirm()
         message, payload = READS[type(incoming.request)](self._driver.state, incoming.request)
         payloads: tuple[Buffer, ...] = (payload,) if payload else ()
         incoming.reply(message, payloads)
 
-    # --- what every member answers -----------------------------------------------------------
+    # --- requests that every member answers --------------------------------------------------
 
     def _deliver(self, incoming: Incoming) -> None:
         envelope = self._transport.received(incoming)
@@ -261,7 +263,7 @@ class Router:
         assert isinstance(incoming.request, CheckState)
         incoming.reply(await self.state_checks.answer(incoming.request))
 
-    # --- what only a leader does, beside serving ---------------------------------------------
+    # --- administrative requests for the leader ----------------------------------------------
 
     def _leading(self) -> Term:
         if self._term is None:
@@ -289,7 +291,7 @@ class Router:
         incoming.reply(StateRepaired(await term.during(term.corrections.make(repairs))))
 
     async def _transfer(self, incoming: Incoming) -> None:
-        """Not within the term, which this brings to its end."""
+        """Transfer the leadership. This runs outside the term's scope, because it ends the term."""
         assert isinstance(incoming.request, TransferLeadership)
         term = self._leading()
         self._handing_over += 1

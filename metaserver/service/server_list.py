@@ -1,4 +1,4 @@
-"""All servers of the cluster as the leader knows them, and how messages name them."""
+"""Lists the servers of the cluster as the leader knows them, and names them for messages."""
 
 from collections.abc import Sequence
 
@@ -14,17 +14,17 @@ INODES_SHOWN = 10
 
 
 def server_title(role: str, server: int, host: str) -> str:
-    """``chunkserver 00000000000000a1 on alpha``."""
+    """Name a server for a message: ``chunkserver 00000000000000a1 on alpha``."""
     return f"{role} {server_name(ServerId(server))}" + (f" on {host}" if host else "")
 
 
 def inode_list(inodes: Sequence[int]) -> str:
-    """The first of these inode numbers, for a message."""
+    """Format the first few inode numbers for a message."""
     return ", ".join(map(str, inodes[:INODES_SHOWN])) + ", ..." * (len(inodes) > INODES_SHOWN)
 
 
 def group_of(leader: Leader) -> GroupView:
-    """The group as it is now."""
+    """The leader's current view of its group."""
     core, clock = leader.driver.core, leader.ports.clock
     return GroupView(
         server=leader.config.server,
@@ -53,7 +53,8 @@ def live_places(leader: Leader) -> list[ServerPlace]:
 
 
 def _members(leader: Leader) -> list[ServerStatus]:
-    """The metaservers. Process and disk are known of this one only; the others report theirs."""
+    """The status of the metaservers. Only the leader's has process and disk figures; the other
+    members report their own."""
     disk, group = leader.ports.disk.space(), group_of(leader)
     view = leader.view
     configuration = group.configuration if view is None else view.configuration()

@@ -1,4 +1,5 @@
-"""Answers the owners of directories (`fs/messages/own_snapshots.py`), within their limits."""
+"""Answers the snapshot requests of directory owners (`fs/messages/own_snapshots.py`), with
+limits."""
 
 from __future__ import annotations
 
@@ -38,14 +39,14 @@ from .snapshot_retention import DAILY, HOURLY
 from .snapshot_schedule import all_scheduled, schedule_of, scheduled_after, scheduled_names
 
 FIRST_RUN_TIMEOUT_S = 6
-"""``SetOwnSchedule`` waits so long for the first run: less than the timeout of a call."""
+"""How long ``SetOwnSchedule`` waits for the first run. It is less than the timeout of a call."""
 LISTED_AT_ONCE = 150
-"""With the longest names, so many snapshots fit into an extended attribute."""
+"""The number of snapshots with the longest names that fit into an extended attribute."""
 COUNTED_AT_ONCE = 200
 
 
 class SnapshotOwners:
-    """That of one leader."""
+    """Answers the requests of directory owners under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._state = leader.state
@@ -53,12 +54,13 @@ class SnapshotOwners:
         self._maker = leader.snapshots
         self._keeper = leader.snapshot_keeper
         self._counting = trio.Lock()
-        """Held from the check of a limit to the change, so that requests cannot pass together."""
+        """Held from the check of a limit to the change, so that concurrent requests cannot exceed
+        it."""
         self._scheduling = trio.Lock()
         """Held from reading a schedule to replacing it."""
 
     async def change(self, request: OwnerChange, access: Access | None) -> Answer:
-        """``access``: the limits of the sender, which were checked already."""
+        """Apply an owner's change. ``access``: the sender's limits, which are already checked."""
         self._owned(request)
         if isinstance(request, CreateOwnSnapshot):
             return await self._create(request, access)
@@ -71,7 +73,7 @@ class SnapshotOwners:
         if len(request.nonce) != NONCE_BYTES or request.nonce == request.name:
             raise TideError(Code.INVALID, f"a nonce consists of {NONCE_BYTES} random bytes")
 
-        def added() -> int:  # a repetition adds nothing
+        def added() -> int:  # a retry adds nothing
             return self._state.tables.history.list.named(request.inode, request.name) is None
 
         async with self._within_limits(request, access, added):
@@ -104,7 +106,7 @@ class SnapshotOwners:
         return Answer(ScheduleSet(self._keeper.state_of(directory), deleted, is_pending))
 
     def list_snapshots(self, request: ListOwnSnapshots) -> Answer:
-        """See the request."""
+        """Answer a ``ListOwnSnapshots``."""
         self._directory(request.inode)
         history = self._state.tables.history
         epochs = history.list.of_directory(request.inode)
@@ -117,7 +119,7 @@ class SnapshotOwners:
         return Answer(SnapshotPage(listed, self._keeper.state_of(request.inode), after))
 
     def list_schedules(self, request: ListSchedules) -> Answer:
-        """See the request."""
+        """Answer a ``ListSchedules``."""
         if not 0 <= request.after <= keys.NUMBER_MAX:
             raise TideError(Code.INVALID, f"{request.after} is not the number of a directory")
         directories = scheduled_after(self._state, request.after)
@@ -140,15 +142,15 @@ class SnapshotOwners:
     async def _within_limits(
         self, request: OwnerChange, access: Access | None, added: Callable[[], int]
     ) -> AsyncIterator[None]:
-        """OVER_QUOTA if the sender may not add so many snapshots. The root of a machine without
-        limits may add any number."""
+        """Raise OVER_QUOTA if the sender may not add that many snapshots. The superuser of a
+        machine with unlimited access may add any number."""
         if access is None and request.uid == SUPERUSER:
             yield
             return
         async with self._counting:
             directory = self._owned(request)
             is_root = access is not None and access.uid in (ANY_USER, SUPERUSER)
-            if is_root:  # it can give directories to any number of users
+            if is_root:  # the superuser can give directories to any number of users
                 await self._check_limit(
                     added(),
                     lambda one: one.volume == directory.volume,
@@ -188,7 +190,7 @@ class SnapshotOwners:
             )
 
     def _count(self, schedule: Schedule) -> int:
-        """The snapshots of a directory, and those that this schedule of it will add."""
+        """Count the snapshots of a directory, plus those that this schedule will add."""
         names = scheduled_names(self._state, schedule.directory)
         missing = (
             max(0, most - sum(name.startswith(kind) for name in names))

@@ -1,12 +1,13 @@
-"""Which snapshots a schedule creates, and which it deletes. The decision is pure.
+"""Decides which snapshots a schedule creates and deletes. Pure.
 
-The name of a scheduled snapshot has its date, in UTC: ``hourly-2026-12-22T17Z``. So a leader needs
-to remember nothing. Periods without a leader get no snapshot afterwards.
+The name of a scheduled snapshot contains its date in UTC: ``hourly-2026-12-22T17Z``. So the leader
+needs no other record. Periods without a leader get no snapshot afterwards.
 
-Dates come from a clock that may be wrong, now or earlier, and nothing tells which. So snapshots are
-counted only against the *current series*: those whose dates lead up to the present without a long
-gap. The others are deleted when the current series overflows. By then the clock has been steady for
-the whole retention period, so each of them is older than that, whatever its date.
+Dates come from a clock that may be wrong now or may have been wrong earlier, and the two cases are
+indistinguishable. So snapshots are counted only against the *current series*: those whose dates
+lead up to the present without a long gap. The others are deleted when the current series overflows.
+By then the clock has been steady for the whole retention period, so each of them is older than that
+period, whatever its date.
 """
 
 from collections.abc import Iterable, Sequence
@@ -39,7 +40,8 @@ def due(schedule: Schedule, names: Sequence[bytes], wall_ns: int) -> Due:
 
 
 def expired(schedule: Schedule, names: Sequence[bytes], wall_ns: int) -> list[bytes]:
-    """The snapshots to delete, in that order. A kind that is not scheduled is left alone."""
+    """The snapshots to delete, in order. Snapshots of a kind that is not scheduled are
+    preserved."""
     found: list[bytes] = []
     for kind, most in _kinds(schedule):
         dates = _dates(kind, names)
@@ -72,7 +74,7 @@ def _dates(kind: bytes, names: Iterable[bytes]) -> dict[bytes, datetime]:
 
 
 def _current_series(dates: dict[bytes, datetime], now: datetime) -> list[bytes]:
-    """The oldest first."""
+    """The names in the current series, the oldest first."""
     series, later = [], now
     for name in sorted(dates, key=dates.__getitem__, reverse=True):
         if dates[name] <= now:

@@ -27,10 +27,10 @@ from .snapshots import SnapshotMaker
 
 LOOK_AGAIN_S = 30
 STALLED_AFTER_S = 30
-"""A run that takes longer is a problem."""
+"""A run that takes longer than this is reported as a problem."""
 SCHEDULES_AT_ONCE = 500
 PROBLEMS_TOLD = 10
-"""In the status. One more sentence has the number of the others."""
+"""The most problems that the status lists. One more sentence gives the total."""
 PATH_DEPTH_MAX = 100
 
 _REMEDIES = {
@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 
 
 def scheduled_names(state: State, directory: int) -> list[bytes]:
-    """The snapshots that a schedule has created: these have their name as nonce."""
+    """The names of the snapshots that a schedule has created. Their nonce equals their name."""
     snapshots = state.tables.history.list
     records = map(snapshots.at, snapshots.of_directory(directory))
     return [one.name for one in records if one.nonce == one.name]
@@ -57,13 +57,13 @@ def schedule_of(state: State, directory: int) -> Schedule:
 
 
 def scheduled_after(state: State, directory: int) -> list[int]:
-    """The next directories that have a schedule."""
+    """The next batch of directories after ``directory`` that have a schedule."""
     found = state.tables.kv.scan(keys.SCHEDULE, keys.numbered(keys.SCHEDULE, directory))
     return [keys.last_number(key) for key, _ in islice(found, SCHEDULES_AT_ONCE)]
 
 
 def all_scheduled(state: State) -> Iterator[int]:
-    """All directories that have a schedule. The state may change between two of them."""
+    """All directories that have a schedule. The state may change during the iteration."""
     last = 0
     while directories := scheduled_after(state, last):
         yield from directories
@@ -88,7 +88,8 @@ class SnapshotKeeper:
         self._maker = maker
         self._wake = trio.Event()
         self._changed: dict[int, trio.Event] = {}
-        """Directories whose schedule runs before all others, and the end of that run."""
+        """The directories whose schedule runs next, each with an event that is set after that
+        run."""
         self._failures: dict[int, str] = {}
         self._running: tuple[int, float] | None = None
         """The directory whose schedule runs, and since when."""
@@ -104,7 +105,7 @@ class SnapshotKeeper:
         return len(due(schedule, names, self._clock.wall_ns()).removed)
 
     async def run(self) -> None:
-        """For ever."""
+        """Run all schedules periodically, until cancelled."""
         while True:
             for directory in all_scheduled(self._state):
                 await self._run_changed()
@@ -153,7 +154,7 @@ class SnapshotKeeper:
             try:
                 await self._maker.create(CreateSnapshot(directory, name, name))
             except TideError as error:
-                if error.code is not Code.EXISTS:  # else a user has taken this period's name
+                if error.code is not Code.EXISTS:  # otherwise a user has taken this period's name
                     failure = error
                     break
         if found.removed:
@@ -172,7 +173,7 @@ class SnapshotKeeper:
         pending = self._coherence.begin(NO_SESSION, change)
         try:
             await self._coherence.wait_free(pending)
-            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
+            self._coherence.proposed(pending)  # no other task runs between this and ``perform``
             await self._driver.perform(change)
         except TideError as error:
             if error.code is not Code.NO_ENTRY:
@@ -192,7 +193,7 @@ class SnapshotKeeper:
         )
 
     def problems(self, *, with_paths: bool) -> list[str]:
-        """For the status. A machine with limited access is told no paths."""
+        """The problems, for the status. A machine with limited access is shown no paths."""
         stalled = self._stalled()
         failures = {**stalled, **self._failures, **stalled}
         problems = [
@@ -219,7 +220,8 @@ class SnapshotKeeper:
         }
 
     def _path(self, directory: int) -> str:
-        """Before the migration there are no back references, and only the inode is known."""
+        """The path of a directory, for a message. Before the migration there are no back
+        references, so only the inode number is shown."""
         names: list[bytes] = []
         inode = directory
         while inode != ROOT:

@@ -1,10 +1,10 @@
-"""Makes snapshots: one consistent cut of all files.
+"""Creates snapshots, each consistent across all files.
 
-A client may have changes that it has not sent, under exclusive promises. So all of these
-end first, and none is given meanwhile. Then the chunkservers are told to take no more writes
-at the versions that clients have, and no new ones are granted until the snapshot is in the log.
-From then on a write to one of its chunks needs a copy. Bytes that were truncated, and that a file
-has grown over, are dropped before (`metaserver/chunks/pending_cuts.py`).
+Clients may have unsent changes under write leases, so all write leases end first, and none is
+granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
+have, and no new version is granted until the snapshot is logged. From then on, a write to one of
+its chunks needs copy-on-write. Pending truncations that a file has grown past are applied
+beforehand (`metaserver/chunks/pending_cuts.py`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ..state.machine import State
 
 
 class SnapshotMaker:
-    """That of one leader."""
+    """Creates the snapshots of one leader."""
 
     def __init__(
         self,
@@ -47,11 +47,11 @@ class SnapshotMaker:
         self._capabilities = capabilities
 
     async def create(self, request: CreateSnapshot) -> Snapshot:
-        """See the request."""
+        """Answer a ``CreateSnapshot``."""
         self._state.precheck(request)
         volume = self._state.volume_of(request.directory).root
         await self._chunks.wait_settled()
-        await self._chunks.cuts.carry_out(volume)  # most of them, while nobody has to wait
+        await self._chunks.cuts.carry_out(volume)  # apply most before clients are blocked
         async with self._coherence.no_new_claims():
             pending = self._coherence.begin(NO_SESSION, request)
             try:
@@ -66,20 +66,20 @@ class SnapshotMaker:
                 self._coherence.end(pending)
 
     async def _cut(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
-        """None when it must be tried again: somebody has got an exclusive promise meanwhile, or a
-        chunkserver is down."""
+        """Attempt the snapshot. Return None if it must be retried, because a session has acquired a
+        write lease meanwhile or a chunkserver is down."""
         with self._chunks.grants.paused() as floor:
             await self._capabilities.end_writes()
             await self._set_floor(floor)
             if self._unreachable_for_s() or not self._coherence.is_free(pending):
                 return None
-            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
+            self._coherence.proposed(pending)  # no other task runs between this and ``perform``
             made = await self._driver.perform(replace(request, floor=floor))
         assert isinstance(made, Snapshot)
         return made
 
     def _unreachable_for_s(self) -> float:
-        """How long a chunkserver that does not hear from the leader may still take writes."""
+        """How long a chunkserver that is disconnected from the leader may still accept writes."""
         up = self._chunks.connections.servers()
         known = [one.server for one in self._state.servers() if one.role == CHUNKSERVER]
         return max((self._left_s(server) for server in known if server not in up), default=0)

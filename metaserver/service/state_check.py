@@ -1,5 +1,4 @@
-"""CheckState: one member checks its whole state, beside its work, for a command that asks how far
-it is."""
+"""Answers CheckState: a member checks its whole state in the background while a command polls."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -18,9 +17,9 @@ from ..storage.examined import Examined
 
 REPLY_WITHIN_S = 1.0
 ABANDONED_S = 30.0
-"""Nobody has asked for so long: the check ends."""
+"""A check is cancelled if it is not polled for this long."""
 FINDINGS_MAX = 10_000
-"""With more of them it ends. Most follow from others, and are gone when these are repaired."""
+"""A check stops at this many findings. Most follow from others, and disappear with their repair."""
 FINDINGS_PER_REPLY = 500
 REPAIRABLE = "`tidefs fsck --repair` corrects it"
 
@@ -31,7 +30,7 @@ class _Run:
     def __init__(self, number: int, term: int) -> None:
         self.number = number
         self.term = term
-        """That of the member when it began."""
+        """The member's term when the check began."""
         self.found: list[Finding] = []
         self.read: Examined | None = None
         self.is_complete = False
@@ -40,7 +39,7 @@ class _Run:
         self.scope = trio.CancelScope()
 
     def look(self, read: Examined) -> None:
-        """In a thread."""
+        """Collect the findings. Runs in a worker thread."""
         self.read = read
         for finding in findings(Tables(read)):
             self.found.append(finding)
@@ -50,7 +49,7 @@ class _Run:
 
 
 class StateChecks:
-    """One check at a time; the last one is remembered."""
+    """Runs one check at a time, and retains the result of the last one."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -59,14 +58,14 @@ class StateChecks:
         self._ordered = trio.Event()
 
     async def run(self) -> None:
-        """For ever."""
+        """Run each requested check, until cancelled."""
         while True:
             await self._ordered.wait()
             self._ordered = trio.Event()
             run = self._run
             with run.scope:
                 try:
-                    await self._driver.confirm()  # it has all that is known to others
+                    await self._driver.confirm()  # the state then has all committed entries
                     self._driver.commit()
                     await self._driver.store.examine(run.look)
                 except TideError as error:
@@ -74,10 +73,10 @@ class StateChecks:
             run.over.set()
 
     async def answer(self, request: CheckState) -> StateChecked:
-        """See the request."""
+        """Answer a ``CheckState``."""
         if request.run != self._run.number:
             if not self._run.over.is_set():
-                raise TideError(Code.BUSY, "this member checks its state for somebody else")
+                raise TideError(Code.BUSY, "another check of this member's state is running")
             self._run = _Run(request.run, self._driver.term)
             self._ordered.set()
         run = self._run
@@ -97,8 +96,8 @@ class StateChecks:
         )
 
     def repairs(self, run: int) -> Sequence[Change[Any]]:
-        """The corrections that follow from a check, once. They hold for the term in which it was
-        made: another leader may have made some since."""
+        """Return the corrections from a check, only once. They are valid only in the term of the
+        check, because another leader may have applied corrections since."""
         if run != self._run.number or self._run.term != self._driver.term:
             raise TideError(Code.INVALID, "check the state of this leader again first")
         repairs = next_repairs(self._run.found)

@@ -1,6 +1,6 @@
-"""One term that this member leads: its leader, made from the state, and the answers it gives.
+"""Runs one term that this member leads, with its ``Leader`` and its requests.
 
-What is going on when the term ends is cancelled; nothing of it acts afterwards.
+All work in progress is cancelled when the term ends, so none of it acts afterwards.
 """
 
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,8 @@ T = TypeVar("T")
 
 
 class Term:
-    """What one member is while it leads. ``run`` it at once: the tables are those of now."""
+    """One term of leadership. Call ``run`` immediately: the tables are built from the current
+    state."""
 
     def __init__(
         self,
@@ -40,11 +41,11 @@ class Term:
         self.leader = self._leader
         self.corrections = self._leader.corrections
         self.reconfiguration = Reconfiguration(driver, ports.clock, config.server)
-        self._requests: dict[trio.CancelScope, None] = {}  # in the order in which they came
+        self._requests: dict[trio.CancelScope, None] = {}  # in order of arrival
         self._over = False
 
     async def run(self, begun: Callable[["Term"], None]) -> None:
-        """Until the term is over. ``begun`` is called when requests can be answered."""
+        """Run until the term ends. ``begun`` is called once requests can be answered."""
         try:
             with self._driver.effects_to(self._leader.follow):
                 async with trio.open_nursery() as nursery:
@@ -54,7 +55,7 @@ class Term:
                     nursery.start_soon(self.leader.reachability.run, self._live_places)
                     begun(self)
         except* TideError as group:
-            # A task that loses the leadership in the middle of something ends that way.
+            # A task that is interrupted by the loss of leadership ends with NOT_LEADER.
             others = group.split(_is_over)[1]
             if others is not None:
                 raise others from None
@@ -64,7 +65,7 @@ class Term:
                 scope.cancel()
 
     async def during(self, answering: Awaitable[T]) -> T:
-        """Wait for something no longer than the term lasts; NOT_LEADER when it ends first."""
+        """Await ``answering``. Raises NOT_LEADER if the term ends first."""
         with trio.CancelScope() as scope:
             self._requests[scope] = None
             if self._over:

@@ -1,7 +1,7 @@
 """Purges the trash: each hour when it expires, and the oldest hours when space is needed.
 
-Retention is measured in the cluster's time, which a wrong clock does not affect. That time is in
-the entries of the log, so an idle leader proposes one now and then.
+Retention is measured in cluster time, which a wrong wall clock does not affect. Cluster time
+advances only with log entries, so an idle leader proposes one periodically.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ TICK_S = 60
 SETTLES_S = 5
 """The time until chunkservers have reported the space that a purge has freed."""
 FREE_PARTS = 20
-"""When less than 1/FREE_PARTS of a chunkserver is free, the largest trash loses its oldest hour."""
+"""When less than 1/FREE_PARTS of a chunkserver is free, the oldest hour of the largest trash is
+purged."""
 INODES_MAX = 2_000_000
-"""With more files in the trash, the volume that has the most loses its oldest hour."""
+"""Above this many files in the trash, the oldest hour of the volume with the most is purged."""
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +52,7 @@ class Oldest(NamedTuple):
 
 
 class TrashKeeper:
-    """That of one leader."""
+    """Purges the trash under one leader."""
 
     def __init__(
         self,
@@ -62,8 +63,8 @@ class TrashKeeper:
         kept_s: int,
         purged: Callable[[], None],
     ) -> None:
-        """``kept_s``: the retention of a cluster that has none. ``purged``: an hour can be
-        swept."""
+        """``kept_s``: the retention for a cluster that has none set. ``purged`` is called when an
+        hour is ready to be swept."""
         self._state = state
         self._driver = driver
         self._clock = clock
@@ -80,7 +81,7 @@ class TrashKeeper:
         return self._is_purging() or self._state.tables.trash.stored_bytes() > 0
 
     async def run(self) -> None:
-        """For ever."""
+        """Purge the hours that are due, until cancelled."""
         while True:
             try:
                 await self._set_default()
@@ -90,7 +91,7 @@ class TrashKeeper:
                 for one, reason in self._due(oldest):
                     volumes = self._state.tables.volumes
                     if not volumes.exists(one.volume):
-                        continue  # it was removed during the previous purge
+                        continue  # the volume was removed during the previous purge
                     name = volumes.get(one.volume).name
                     log.info("the oldest hour of trash in volume %s %s", name, reason)
                     await self._driver.perform(one.purge)
@@ -103,7 +104,8 @@ class TrashKeeper:
             await trio.sleep(POLL_S)
 
     async def _set_default(self) -> None:
-        """Older clusters get it as soon as all members know the trash."""
+        """Set the default retention. An older cluster gets it once all members support the
+        trash."""
         trash, version = self._state.tables.trash, self._state.totals.version
         if self._kept_s and trash.kept_s(DEFAULT) is None and version >= SNAPSHOTS:
             await self._driver.perform(SetTrash(DEFAULT, self._kept_s))
@@ -115,7 +117,8 @@ class TrashKeeper:
         return now_s - self._applied[1] >= TICK_S
 
     def _oldest(self) -> list[Oldest]:
-        """The oldest hour of each volume. Bins have only a time of day, and are older."""
+        """The oldest hour of each volume. Hours in the older format (``bins``) have only a wall
+        time, and precede all others."""
         trash, found = self._state.tables.trash, {}
         for volume in trash.tree.volumes():
             hours = trash.tree.hours(volume)
@@ -157,13 +160,13 @@ class TrashKeeper:
         return max(oldest, key=lambda one: counts[one.volume])
 
     def _is_purging(self) -> bool:
-        """Until a purge has taken effect, it is not known whether another one is needed."""
+        """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""
         if self._state.tables.trash.has_removed:
             self._purged_s = trio.current_time()
         return trio.current_time() - self._purged_s < SETTLES_S
 
     def _is_over_quota(self, number: int) -> bool:
-        """With its trash."""
+        """Whether the volume exceeds its quota when its trash is included."""
         volume, trash = self._state.tables.volumes.get(number), self._state.tables.trash.of(number)
         return bool(
             (trash.stored_bytes and 0 < volume.bytes_max < volume.stored_bytes)
@@ -171,7 +174,8 @@ class TrashKeeper:
         )
 
     def _is_disk_full(self) -> bool:
-        """That of a chunkserver, or this member's, which has the small files."""
+        """Whether a chunkserver's disk is full, or this member's disk, which stores the small
+        files."""
         space = None if self._driver.space is None else self._driver.space.space()
         if space is not None and space.spare_bytes < space.reserve_bytes:
             return True

@@ -1,10 +1,10 @@
-"""What the leader refuses before a request of a client is logged, or enters its tables.
+"""Validates a client's request before it is logged or enters the leader's tables.
 
-``apply`` answers any entry without an exception. The leader validates all the same: members of an
+``apply`` answers any entry without raising. The leader validates nevertheless: members of an
 earlier release apply the same log, and what an operation accepts is fixed for a cluster version.
 
-Here are the values that no correct client sends, so one of them refuses a whole batch. The limits
-that an application can exceed, such as the size of a file, are checked by each operation.
+This module rejects values that no correct client sends, so one such value fails a whole batch. Each
+operation checks the limits that an application can exceed, such as the size of a file.
 """
 
 from collections.abc import Callable
@@ -30,13 +30,13 @@ SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (Made, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
 NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256
-"""In one request: the leader compares each with the others."""
+"""The most servers in one request, because the leader compares them pairwise."""
 
 _IsNegative: TypeAlias = Callable[[Any], bool]
 
 
 def check_files(state: State, request: Request[Any]) -> None:
-    """TideError if a valid request would change the data of a snapshot or of the trash."""
+    """Raise TideError if a valid request would change the data of a snapshot or of the trash."""
     check_not_in_trash(state.tables, request)
     batch = [made.request for made in request.changes] if isinstance(request, Reintegrate) else []
     for change in (request, *batch):
@@ -45,9 +45,9 @@ def check_files(state: State, request: Request[Any]) -> None:
 
 
 def for_log(state: State, request: Change[Any]) -> Change[Any]:
-    """The valid request as it is logged. A batch of a correct client may write to a file that was
-    deleted meanwhile. Where ``apply`` would write to the trash, the change gets inode 0 instead, so
-    that it alone is refused."""
+    """The form in which a valid request is logged. A batch of a correct client may write to a file
+    that was deleted meanwhile. Where ``apply`` would write to the trash, the change gets inode 0
+    instead, so that only that change is refused."""
     if not isinstance(request, Reintegrate) or state.totals.version >= UNCHANGED_IN_TRASH:
         return request
 
@@ -60,7 +60,7 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
 
 
 def validate(request: Request[Any]) -> None:
-    """TideError, which names the value that is wrong."""
+    """Raise a TideError that names the invalid value, if there is one."""
     _check_signs(request)
     if isinstance(request, Reintegrate):
         _check_batch(request)
@@ -71,7 +71,7 @@ def validate(request: Request[Any]) -> None:
 
 
 def _check_batch(batch: Reintegrate) -> None:
-    """Also for a repeated batch, whose changes ``apply`` does not examine."""
+    """Validate a batch, even a retried one, whose changes ``apply`` does not examine."""
     if len(batch.changes) > REINTEGRATED_AT_ONCE_MAX or len(batch.overwritten) > OVERWRITTEN_MAX:
         raise TideError(
             Code.TOO_LARGE,
@@ -80,7 +80,7 @@ def _check_batch(batch: Reintegrate) -> None:
         )
     for made in batch.changes:
         if not 0 <= made.time_ns < TIME_END:
-            raise TideError(Code.INVALID, f"no clock shows {made.time_ns} ns since 1970")
+            raise TideError(Code.INVALID, f"the time {made.time_ns} ns since 1970 is out of range")
         change = made.request
         for name in (getattr(change, "name", b""), getattr(change, "new_name", b"")):
             if len(name) > NAME_MAX_BYTES:
@@ -89,8 +89,9 @@ def _check_batch(batch: Reintegrate) -> None:
 
 
 def _check_source(state: State, number: int) -> None:
-    """The chunks of the source of a Publish are then written in place, so no snapshot may show the
-    source. No entry before the Publish can change that for a file that cannot get a name."""
+    """Check that no snapshot can contain the source of a Publish, because its chunks are afterwards
+    written in place. For a file that cannot be linked, no entry before the Publish can change
+    that."""
     inodes = state.tables.inodes
     source = inodes.get(number)
     if source is None:
@@ -108,11 +109,11 @@ def _check_source(state: State, number: int) -> None:
 
 
 def _had_name(state: State, number: int) -> bool:
-    """Whether a snapshot has the inode with a name."""
+    """Whether the inode is linked in a snapshot."""
     for snapshot in reversed(state.tables.history.snapshots):
         inode = state.at(snapshot).tables.inodes.get(number)
         if inode is None:
-            break  # it was created later
+            break  # the inode was created after this snapshot
         if inode.links:
             return True
     return False
@@ -129,7 +130,7 @@ def _check_signs(message: Message) -> None:
 
 @cache
 def _unsigned_fields(kind: type[Message]) -> list[tuple[str, _IsNegative]]:
-    """The fields that hold numbers of which none may be negative."""
+    """The fields whose numbers must not be negative, each with its test."""
     info = inspect.type_info(kind)
     assert isinstance(info, inspect.StructType)
     return [
@@ -143,7 +144,7 @@ def _unsigned_fields(kind: type[Message]) -> list[tuple[str, _IsNegative]]:
 
 
 def _test_for(info: inspect.Type) -> _IsNegative | None:
-    """None: a value of this type holds no number."""
+    """The test for negative numbers in a value of this type; None if it contains no numbers."""
     if isinstance(info, inspect.IntType):
         return lambda number: number < 0
     if isinstance(info, inspect.ListType | inspect.VarTupleType):

@@ -1,8 +1,8 @@
-"""Removed volumes: the leader deletes what is in them, little by little, as `rm -r` would.
+"""Deletes the contents of removed volumes incrementally, as `rm -r` would.
 
-Each name is removed by a change of its own, for which promises are recalled as for any
-(`coherence.py`). So a file that is still open lives until it is closed. A new leader continues
-where the last one ended.
+Each directory entry is removed by a separate change, which recalls leases like any other
+(`coherence.py`). So an open file survives until it is closed. A new leader continues where the
+previous one stopped.
 """
 
 import logging
@@ -21,7 +21,7 @@ from ..state.machine import State
 from .own_changes import perform_own
 
 NAMES_AT_ONCE = 64
-"""Names that are in the log together: other requests are to be served as well."""
+"""The number of removals proposed at once, limited so that other requests are still served."""
 RETRY_MS = 1_000
 
 log = logging.getLogger(__name__)
@@ -37,11 +37,11 @@ class VolumeRemover:
         self._removed = trio.Event()
 
     def volume_removed(self) -> None:
-        """There is a volume to empty."""
+        """Wake the task, because a volume was removed."""
         self._removed.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Empty each removed volume, until cancelled."""
         while True:
             removed = self._removed = trio.Event()
             for volume in self._state.volumes():
@@ -53,11 +53,11 @@ class VolumeRemover:
     def _has_root(self, root: int) -> bool:
         try:
             return self._state.attributes(root).links > 0
-        except TideError:  # it went when it was empty; something in it is still open
+        except TideError:  # the emptied root is deleted, but a file of the volume is still open
             return False
 
     async def _empty(self, root: int) -> None:
-        """From the deepest directories up."""
+        """Delete the contents of a volume, the deepest directories first."""
         path = [root]
         while path:
             try:
@@ -71,7 +71,8 @@ class VolumeRemover:
         await self._perform(RemoveVolume(root, force=True))
 
     async def _step(self, path: list[int]) -> list[int]:
-        """Delete some names in the last directory of ``path``; the path to continue with."""
+        """Delete some entries of the last directory in ``path``. Return the path to continue
+        with."""
         entries = self._state.listing(path[-1], 0, NAMES_AT_ONCE).entries
         if not entries:
             return path[:-1]
@@ -90,7 +91,7 @@ class VolumeRemover:
             try:
                 await self._perform(self._removal_of(directory, entry))
             except TideError as error:
-                if error.code not in (Code.NO_ENTRY, Code.NOT_EMPTY):  # a client was faster
+                if error.code not in (Code.NO_ENTRY, Code.NOT_EMPTY):  # else a client was faster
                     failures.append(error)
 
         async with trio.open_nursery() as nursery:
@@ -100,7 +101,8 @@ class VolumeRemover:
             raise failures[0]
 
     def _removal_of(self, directory: int, entry: DirectoryEntry) -> Change[Any]:
-        """The change that removes a name. A volume that is mounted there is only unmounted."""
+        """The change that removes an entry. A volume that is mounted on the entry is only
+        unmounted."""
         if self._state.is_mount_point(entry.attributes.inode):
             return MountVolume(entry.attributes.inode, 0, b"")
         if entry.attributes.kind is Kind.DIRECTORY:

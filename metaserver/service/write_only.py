@@ -1,7 +1,7 @@
-"""Files that a limited client may write but not read.
+"""Serves files that a limited client may write but not read.
 
-A client copies the inline bytes of a file into its first chunk when the file outgrows the inode.
-Such a client must not get these bytes. So the leader moves them into a chunk before it answers.
+A client copies the inline data of a file into its first chunk when the file outgrows the inode. A
+write-only client must not receive that data, so the leader moves it into a chunk before replying.
 """
 
 from collections.abc import Callable
@@ -17,15 +17,15 @@ from ..state.read_requests import Answer, content
 from .leader import Leader
 
 MOVER = -2
-"""The session of the reservations. That of copy-on-write is -1."""
+"""The pseudo-session of these reservations. Copy-on-write uses -1."""
 
 
 class _InlineBytesError(Exception):
-    """The answer would contain bytes of the file."""
+    """The reply would contain data of the file."""
 
 
 class WriteOnlyFiles:
-    """Those of one leader."""
+    """Serves write-only files under one leader."""
 
     def __init__(self, leader: Leader) -> None:
         self._state = leader.state
@@ -50,10 +50,11 @@ class WriteOnlyFiles:
                 return found if isinstance(found, Answer) else await found
             except _InlineBytesError:
                 await self._move_to_chunk(request.inode, session)
-        raise TideError(Code.UNAVAILABLE, f"inode {request.inode} is changed again and again")
+        raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
     async def _move_to_chunk(self, inode: int, session: int) -> None:
-        """Nothing happens if the file is changed meanwhile. UNAVAILABLE, NO_SPACE, OVER_QUOTA."""
+        """Move the inline data into a chunk, unless the file changes meanwhile. Raises UNAVAILABLE,
+        NO_SPACE or OVER_QUOTA."""
         chunks = self._chunks
         await chunks.wait_settled()
         async with self._moving:
@@ -88,14 +89,14 @@ class WriteOnlyFiles:
             raise TideError(code, f"chunkserver {server:016x}: {error}") from None
 
     async def _commit(self, commit: Commit, session: int) -> None:
-        """As a change of the session that asks: it learns the result from the answer."""
+        """Commit as a change of the requesting session, which learns the result from the reply."""
         pending = self._coherence.begin(session, commit)
         try:
             await self._coherence.wait_free(pending)
             self._chunks.check_commit(MOVER, commit)
             if self._state.attributes(commit.inode).mtime_ns != commit.mtime_ns:
                 raise TideError(Code.LAYOUT_CHANGED, f"inode {commit.inode} has another mtime")
-            self._coherence.proposed(pending)  # at once: no other task runs before ``perform``
+            self._coherence.proposed(pending)  # no other task runs between this and ``perform``
             await self._driver.perform(commit)
         finally:
             self._coherence.end(pending)

@@ -1,1 +1,1 @@
-"""What the leader knows of sessions: leases, open files, promises, recalls."""
+"""The leader's session state: session leases, open files, leases and recalls."""

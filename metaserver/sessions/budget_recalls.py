@@ -1,9 +1,9 @@
-"""Takes budgets back from sessions (`fs/messages/quotas.py`).
+"""Recalls budgets from sessions (`fs/messages/quotas.py`).
 
-A change that depends on budgets is answered with BUSY, and its client repeats it. Meanwhile each
-holder gets a Recall, sends its modification log and answers; then an entry releases its budgets. No
-budget is granted for these owners until the change has had time to come again. The change holds
-nothing while it waits, so it cannot delay the batches that it waits for.
+A change that depends on budgets is answered with BUSY, and its client retries. Meanwhile each
+holder receives a Recall, sends its write-back log and replies; then an entry releases its budgets.
+These owners get no new budget until the change has had time to be retried. The change holds nothing
+while it waits, so it cannot delay the batches that it waits for.
 """
 
 import logging
@@ -56,31 +56,32 @@ class BudgetRecalls:
         self._connections = connections
         self._coherence = coherence
         self._recalled: set[int] = set()
-        """The sessions whose budgets are being taken back."""
+        """The sessions whose budgets are being recalled."""
         self._withheld_until_ns: dict[Selection, int] = {}
         self._queue, self._queued = trio.open_memory_channel[int](math.inf)
 
     async def run(self) -> None:
-        """For ever."""
+        """Process the queued recalls, until cancelled."""
         async with trio.open_nursery() as nursery:
             async for session in self._queued:
                 nursery.start_soon(self._take_from, session)
 
     def admitted(self, change: Change[Any]) -> Change[Any]:
-        """The change, without the owners whose budgets are withheld if it asks for budgets."""
+        """Return the change; from a request for budgets, remove the owners whose budgets are
+        withheld."""
         if not isinstance(change, ReserveBudgets):
             return change
         return replace(change, owners=[one for one in change.owners if not self._is_withheld(one)])
 
     def check(self, session: int, change: Change[Any]) -> None:
-        """Raise what keeps a change out of the log for the sake of budgets."""
+        """Raise an error if budgets prevent the change from being logged now."""
         if isinstance(change, ReserveBudgets) and session in self._recalled:
-            raise TideError(Code.WOULD_BLOCK, "the budgets of the session are being taken back")
+            raise TideError(Code.WOULD_BLOCK, "the budgets of the session are being recalled")
         if isinstance(change, Reintegrate):
             self._check_late_batch(session, change)
 
     def take_back(self, error: ReservedError) -> TideError:
-        """Start to take back the budgets that have caused an error; the reply in its place."""
+        """Start to recall the budgets that caused ``error``. Return the error to send instead."""
         now_ns, before = self._clock.now_ns(), self._withheld_until_ns.items()
         self._withheld_until_ns = {owners: end_ns for owners, end_ns in before if end_ns > now_ns}
         self._withheld_until_ns[error.owners] = now_ns + WITHHELD_MS * 10**6
@@ -95,8 +96,8 @@ class BudgetRecalls:
         return self._coherence.changes_quotas or self._clock.now_ns() < until_ns
 
     def _check_late_batch(self, session: int, batch: Reintegrate) -> None:
-        """The budgets for a batch have ended if its session has expired. Its changes cannot be
-        repeated one by one, so the budgets of others must be out of the way first."""
+        """Check a batch from an expired session, whose budgets have ended. Its changes cannot be
+        retried individually, so the budgets of other sessions must be released first."""
         tables = self._tables
         found = tables.modlogs.get(batch.log)
         if found is None or found.session == session or batch.batch != found.batch + 1:
@@ -107,7 +108,8 @@ class BudgetRecalls:
             tables.quotas.check_unreserved(volume)
 
     async def _take_from(self, session: int) -> None:
-        """A session without a connection cannot be asked: it resumes, or it expires."""
+        """Recall and release a session's budgets. Without a connection, wait until it resumes or
+        expires."""
         while self._tables.quotas.budgets.of(session):
             peer = self._connections.peer_of(session)
             is_answered = peer is not None and await self._recall(session, peer)
@@ -126,13 +128,13 @@ class BudgetRecalls:
         return True
 
     async def _recall(self, session: int, peer: Peer) -> bool:
-        """Whether the session has sent all changes that its budgets cover."""
+        """Send a Recall. Return whether the session has sent all changes that its budgets cover."""
         try:
             await peer.call(Recall([BUDGETS]), timeout_ms=self._session_leases.lease_ms)
         except TideError as error:
             if error.code is not Code.BUSY and not peer.closed:
                 log.warning("session %d is revoked: it keeps its budgets (%s)", session, error)
                 self._session_leases.revoke(session)
-                peer.close("its session is revoked: it did not give back its budgets")
+                peer.close("its session is revoked: it did not release its budgets")
             return False
         return self._connections.peer_of(session) is peer

@@ -1,16 +1,20 @@
-"""Cache coherence: a change waits until no other session relies on what it changes.
+"""Cache coherence: a change waits until no other session holds a lease on what it changes.
 
-Before a change is proposed its write set is marked, so that no promise is made on it. Then the
-promises of other sessions on it are recalled, and the change waits for the answers. Names may lead
-elsewhere by then, so the write set is computed again, until there is nothing left to recall. (Gray
-and Cheriton 1989, section 2, for leases.)
+Before a change is proposed, its write set is marked, so that no lease is granted on it. Then the
+leases of other sessions on it are recalled, and the change waits for the replies. Names may resolve
+differently by then, so the write set is recomputed until nothing is left to recall. (For leases,
+see Gray and Cheriton 1989, section 2.)
 
-The write set of a change that resolves names depends on what they lead to when it is *applied*, and
-the state shows what they lead to now. So it waits for changes in the log that affect these names.
+The write set of a change that resolves names depends on their targets when it is *applied*, whereas
+the state shows their current targets. So the change waits for logged changes that affect these
+names.
 
-There is no deadlock. A session that answers a recall waits for nothing here but the commit of what
-it holds exclusively. A change waits for recalls, and for changes that are in the log, which wait
-for nothing. A read waits for recalls only. A claim waits for all of these, and for earlier claims.
+No deadlock is possible. A session that answers a recall waits only for the commit of its changes
+under write leases. A change waits for recalls and for logged changes, which wait for nothing. A
+read waits only for recalls. A request for a write lease waits for all of these, and for earlier
+such requests.
+
+A *missing* session is one that has neither resumed nor ended since the failover.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -46,20 +50,21 @@ from .read_write_sets import (
 from .recalls import Recalls
 
 RECALLED_AHEAD = 256
-"""So many inodes are recalled before their names are removed."""
+"""The number of inodes that are recalled ahead of the removal of their directory entries."""
 
 Answered: TypeAlias = Answer | Awaitable[Answer]
 Answering: TypeAlias = Callable[[], Answered]
 
 
 _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
-"""Changes of what the reply to a claim says about a volume."""
+"""The changes that alter a scope: the facts about a volume in the reply that grants a write
+lease."""
 _OF_ALL = (*_OF_SCOPES, CreateSnapshot)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
 
 
 class _HeldExclusivelyError(Exception):
-    """Another session holds one of these exclusively."""
+    """Another session holds a write lease on one of these inodes."""
 
     def __init__(self, inodes: Inodes) -> None:
         super().__init__(inodes)
@@ -67,11 +72,11 @@ class _HeldExclusivelyError(Exception):
 
 
 class _MayBeOutdatedError(Exception):
-    """A session that is missing after the failover may hold changes that the answer needs."""
+    """A missing session may hold changes on which the reply depends."""
 
 
 class PendingChange:
-    """A change from the request until its outcome is known."""
+    """A change, from its request until its outcome is known."""
 
     __slots__ = ("change", "inodes", "names", "session")
 
@@ -79,9 +84,9 @@ class PendingChange:
         self.session = session
         self.change = change
         self.inodes = inodes
-        """Its write set, as far as it is known."""
+        """The write set, as far as it is known."""
         self.names: Names = ()
-        """The names that it affects, once it is in the log."""
+        """The directory entries that the change affects, set once it is proposed."""
 
 
 class Coherence:
@@ -95,31 +100,31 @@ class Coherence:
         self._grace_period = grace_period
         self._recalls = recalls
         self._changing_names = CountedMarks[tuple[int, bytes]]()
-        """Names that are affected by changes in the log which are not applied yet."""
+        """The directory entries that are affected by logged changes that are not applied yet."""
         self._reading = CountedMarks[int]()
-        """Inodes of reads that wait until no session holds them exclusively."""
+        """The inodes for which reads await the end of a write lease."""
         self._claims: dict[int, list[object]] = {}
-        """Claims by inode, in the order in which they came."""
+        """The requests for write leases by inode, in order of arrival."""
         self._reclaimed = trio.Event()
         self._finished: trio.Event | None = None
-        """The end of a change, a read or a claim; only while somebody waits for it."""
+        """Set when a change, a read or a write lease request ends. None while no task waits."""
         self._barriers = 0
-        """While there are any, nobody gets an exclusive promise."""
+        """While this is positive, no write lease is granted."""
         self._scope_changes = 0
-        """Pending changes of scopes. Each is also a barrier."""
+        """The number of pending changes of scopes. Each is also a barrier."""
         self._recalled_in = (NO_SESSION, 0)
-        """The session and the directory of the last removal of a name that had to wait."""
+        """The session and the directory of the last removal of an entry that had to wait."""
 
     def session_reclaimed(self) -> None:
-        """A session that was missing after the failover may have resumed or ended."""
+        """Wake the waiting requests, because a missing session may have resumed or ended."""
         if self._grace_period.lease_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
 
     @asynccontextmanager
     async def no_new_claims(self) -> AsyncIterator[None]:
-        """Meanwhile nobody gets an exclusive promise, except for what a client has created under
-        one that it had. Those that are not in use have mostly become shared ones."""
+        """Within this context, grant no write leases, except on inodes that a client has created
+        under an existing one. Most unused write leases are downgraded to shared leases first."""
         self._barriers += 1
         try:
             await self._recalls.downgrade()
@@ -145,9 +150,9 @@ class Coherence:
         return PendingChange(session, change, inodes)
 
     def can_judge(self, session: int, change: Change[Any]) -> bool:
-        """Whether the state has all that decides the outcome of the change. If not, another session
-        may have changed that and not sent it yet. Then the change is not free either, and is judged
-        when the other session has answered the recall."""
+        """Whether the state suffices to decide the outcome of the change. If not, another session
+        may have unsent changes that matter. The change is then not free either, and is checked
+        after that session has answered the recall."""
         if self.is_state_current:
             return True
         inodes = (*self._write_set(change), *read_set(self._state, change))
@@ -167,7 +172,8 @@ class Coherence:
         )
 
     async def wait_free(self, pending: PendingChange) -> None:
-        """Recall what is in the way of a change, until it is free. Propose it at once then."""
+        """Recall conflicting leases until the change is free. The caller must then propose it at
+        once."""
         while True:
             self._extend_write_set(pending)
             if self.is_free(pending):
@@ -180,8 +186,8 @@ class Coherence:
                 await self._recall_for(pending)
 
     def _concerns_missing(self, session: int, change: Change[Any], written: Inodes) -> bool:
-        """Whether a session that is missing after the failover may rely on what the change affects,
-        or may have changed what decides its outcome."""
+        """Whether a missing session may rely on what the change affects, or may have changed what
+        decides its outcome."""
         grace_period = self._grace_period
         if not (
             grace_period.others_may_have_leases(session)
@@ -189,7 +195,7 @@ class Coherence:
         ):
             return False
         if isinstance(change, _OF_VOLUMES):
-            return True  # who makes changes on its own must know quota and mode
+            return True  # a client that writes back changes must know the quota and the mode
         inodes = self._state.tables.inodes
         there = [
             inode
@@ -199,12 +205,12 @@ class Coherence:
         return grace_period.may_know(session, there)
 
     def proposed(self, pending: PendingChange) -> None:
-        """The change is in the log, or will be before all that is proposed later."""
+        """Record that the change is logged, or will be logged before any later proposal."""
         pending.names = changed_names(pending.change)
         self._changing_names.add(NO_SESSION, pending.names)
 
     def end(self, pending: PendingChange) -> None:
-        """The outcome of the change is known."""
+        """Unmark a change whose outcome is known."""
         self._leases.changing.remove(pending.session, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
         if isinstance(pending.change, _OF_SCOPES):
@@ -213,8 +219,8 @@ class Coherence:
         self._one_finished()
 
     def detach(self, pending: PendingChange) -> None:
-        """Its session continues on another connection, and may never hear of the outcome. For the
-        promises that it is given there, the change is one of another session."""
+        """Treat a change as another session's, for the purpose of leases. Its session has moved to
+        a new connection, and may never receive the outcome."""
         self._leases.changing.remove(pending.session, pending.inodes)
         pending.session = NO_SESSION
         self._leases.changing.add(NO_SESSION, pending.inodes)
@@ -246,10 +252,14 @@ class Coherence:
         await self._recalls.wait_complete(recalls)
 
     def _removed_next(self, pending: PendingChange) -> list[int]:
-        """The inodes behind a name that is removed or moved, in the order of a listing, if it is
-        not the first one that its session removes there. Who empties a directory that others have
-        listed would wait for them once for each name. What others hold exclusively stays: it may
-        take them long to commit their changes."""
+        """The inodes to recall ahead: those that follow a removed or renamed entry in listing
+        order.
+
+        This applies from a session's second removal in a directory. Without it, a client that
+        empties a directory that others have listed would wait for one recall per entry. Inodes
+        under write leases of other sessions are skipped, because committing their changes may take
+        long.
+        """
         change, before = pending.change, self._recalled_in
         if not isinstance(change, Unlink | Rename):
             return []
@@ -265,8 +275,8 @@ class Coherence:
         return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
 
     def _write_set(self, change: Change[Any]) -> Inodes:
-        """For a new quota, the removal of a volume or a snapshot, all exclusive inodes as well:
-        their holders make changes in advance, which must be applied first."""
+        """The write set of a change. For a new quota, a volume removal or a snapshot, it includes
+        all inodes under write leases: their holders buffer changes, which must be applied first."""
         found = write_set(self._state, change)
         if isinstance(change, RemoveSnapshot):
             return (*found, *self._leases.held_among(snapshot_inodes(self._state, change)))
@@ -279,11 +289,12 @@ class Coherence:
         pending.inodes += more
 
     def claim_created(self, session: int, inodes: Sequence[int]) -> None:
-        """Promise a session exclusively what its change is about to create, before anybody can find
-        it. Also a session that has lost its connection: nobody else may be promised what it will
-        name when it resumes, perhaps with another leader.
+        """Grant write leases on the inodes that a session's change is about to create, before any
+        other session can find them. This applies even to a disconnected session: no other session
+        may get a lease on what it will reclaim when it resumes, perhaps with another leader.
 
-        A repeated batch has created it before: others may know it by now, and change it.
+        Inodes that a retried batch has already created are skipped: other sessions may know and
+        change them by now.
         """
         if self._recalls.wants_leases(session):
             self._recalls.make_space(len(inodes))
@@ -299,11 +310,11 @@ class Coherence:
         return not (self._leases.has_exclusive or self._grace_period.log_owners)
 
     def read(self, session: int, request: Request[Any], answer: Answering) -> Answered:
-        """The answer to a read of ``session`` (0: of none).
+        """Answer a read of ``session`` (0: no session).
 
-        What another session holds exclusively is recalled first, for it may hold changes of it. A
-        session that may have done so under an earlier leader is waited for, unless this session
-        holds all of it exclusively itself.
+        The write leases of other sessions are recalled first, because they may cover unsent
+        changes. The read also waits for missing sessions that may have held such leases under an
+        earlier leader, unless this session itself holds write leases on all the inodes.
         """
         is_settled = not self._grace_period.others_may_have_changes(session)
         if is_settled and not self._leases.has_exclusive:
@@ -312,7 +323,9 @@ class Coherence:
             return self._read_now(session, request, answer)
         except _HeldExclusivelyError as error:
             if isinstance(request, ReadDirectory) and request.unhindered:
-                raise TideError(Code.WOULD_BLOCK, f"others change {error.inodes}") from None
+                raise TideError(
+                    Code.WOULD_BLOCK, f"other sessions are changing {error.inodes}"
+                ) from None
             return self._read_after_recall(session, request, answer, error)
         except _MayBeOutdatedError:
             return self._read_after_reclaim(session, request, answer)
@@ -326,8 +339,8 @@ class Coherence:
         return found if isinstance(found, Answer) else await found
 
     def _read_now(self, session: int, request: Request[Any], answer: Answering) -> Answered:
-        """The answer. _HeldExclusivelyError names what must be recalled before.
-        _MayBeOutdatedError: a missing session must come back, or end, before."""
+        """Answer a read without waiting. Raises _HeldExclusivelyError with the inodes to recall
+        first, or _MayBeOutdatedError if a missing session must first resume or end."""
         inodes = read_set(self._state, request)
         is_settled = not self._grace_period.others_may_have_changes(session)
         if not is_settled and (not inodes or self._grace_period.may_know(session, inodes)):
@@ -369,11 +382,11 @@ class Coherence:
                 self._reading.remove(session, inodes)
                 self._one_finished()
 
-    # --- claims ------------------------------------------------------------------------------
+    # --- write leases ------------------------------------------------------------------------
 
     async def claim(self, session: int, inode: int, is_connected: Callable[[], bool]) -> bool:
-        """Make an exclusive promise. False when that takes too long, when there is no room for it,
-        or when the session has left the connection. First come, first served."""
+        """Grant a write lease, in order of arrival. Return False on a timeout, if the lease table
+        is full, or if the session has left the connection."""
         mine, turn = (inode,), object()
         queue = self._claims.setdefault(inode, [])
         queue.append(turn)
@@ -395,8 +408,8 @@ class Coherence:
         return False
 
     def claim_free(self, session: int, inodes: Sequence[int], *, scoped: bool = False) -> list[int]:
-        """Promise exclusively those of the inodes that no other session uses and that the session
-        can change in advance; which these are. ``scoped``: see ``Claim``."""
+        """Grant write leases on those inodes that no other session uses and whose changes the
+        session may buffer. Return these inodes. For ``scoped``, see ``Claim``."""
         if self._barriers or not self._recalls.make_space(len(inodes)):
             return []
         found = [inode for inode in inodes if self._is_free_to_claim(session, inode, scoped)]
@@ -423,16 +436,16 @@ class Coherence:
         )
 
     def _is_appended_by_others(self, session: int, inode: int) -> bool:
-        """Whether another session has the turn to append. It continues at the end that it knows, so
-        nobody may truncate the file without a turn."""
+        """Whether another session holds the append lock. That session appends at the end of file
+        that it knows, so no session may truncate the file without the lock."""
         locks = self._state.tables.locks
         return locks.count_held(inode, LockKind.APPEND) > 0 and any(
             lock.session != session for lock in locks.held(inode, LockKind.APPEND)
         )
 
     async def _wait_unused(self, session: int, inode: int) -> None:
-        """Return when no other session is promised the inode, changes it, or waits to read it. So a
-        session that claims it again and again does not keep all others waiting."""
+        """Wait until no other session holds a lease on the inode, changes it, or waits to read it.
+        So a session that repeatedly requests the write lease cannot starve the others."""
         mine, leases = (inode,), self._leases
         while True:
             if self._may_be_held_by_missing(session, inode):

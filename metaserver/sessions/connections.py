@@ -1,30 +1,29 @@
-"""The connection on which each session is used: one at a time."""
+"""Maps each session to its connection. A session has at most one connection at a time."""
 
 from ...fs.messages.base import Notice
 from ...fs.rpc.peer import Peer
 
 
 class SessionConnections:
-    """Those of one leader."""
+    """The session connections of one leader."""
 
     def __init__(self) -> None:
         self._session_of: dict[Peer, int] = {}
         self._peer_of: dict[int, Peer] = {}
 
     def session_on(self, peer: Peer) -> int:
-        """The session that was last opened or resumed on this connection; 0: none."""
+        """The session that was last opened or resumed on this connection, or 0."""
         return self._session_of.get(peer, 0)
 
     def peer_of(self, session: int) -> Peer | None:
-        """The connection of a session; None: it has none at the moment."""
+        """The connection of a session, or None while it is disconnected."""
         return self._peer_of.get(session)
 
     def bind(self, session: int, peer: Peer) -> bool:
-        """Use the session on this connection, and on no other one; whether it was not used here
-        before.
+        """Bind the session to this connection. Return whether the binding is new.
 
-        The old connection is closed: requests that are still under way on it must not undo what the
-        session says now.
+        The old connection is closed, so that its requests in flight cannot undo what the session
+        reports now.
         """
         before = self._peer_of.get(session)
         if before is not None and before is not peer:
@@ -37,13 +36,13 @@ class SessionConnections:
         return before is not peer
 
     def drop(self, peer: Peer) -> None:
-        """The connection is closed."""
+        """Forget a closed connection."""
         session = self._session_of.pop(peer, 0)
         if self._peer_of.get(session) is peer:
             del self._peer_of[session]
 
     def tell(self, session: int, notice: Notice) -> None:
-        """Send a notice to a session if it is connected. A notice may be lost."""
+        """Send a notification to a session if it is connected. A notification may be lost."""
         peer = self._peer_of.get(session)
         if peer is not None:
             peer.tell(notice)

@@ -7,11 +7,12 @@ K = TypeVar("K", int, tuple[int, bytes])
 """An inode, or a name in a directory."""
 
 NO_SESSION = 0
-"""In place of a session: to it, every session is another one."""
+"""A pseudo-session, for which every real session counts as another session."""
 
 
 class CountedMarks(Generic[K]):
-    """A session may mark a thing several times, and removes each mark once."""
+    """Reference-counted marks: a session may mark a key several times, and removes each mark
+    once."""
 
     def __init__(self) -> None:
         self._of: dict[K, dict[int, int]] = {}
@@ -31,7 +32,7 @@ class CountedMarks(Generic[K]):
                 marks[session] = marks.get(session, 0) + 1
 
     def remove(self, session: int, things: Iterable[K]) -> None:
-        """Remove marks that were added (asserted)."""
+        """Remove marks, which must have been added."""
         for thing in things:
             marks = self._of[thing]
             if marks[session] > 1:
@@ -42,6 +43,6 @@ class CountedMarks(Generic[K]):
                 del self._of[thing]
 
     def by_others(self, session: int, thing: K) -> bool:
-        """Whether a session other than this one has marked it."""
+        """Whether a session other than ``session`` has marked the key."""
         marks = self._of.get(thing)
         return marks is not None and (len(marks) > 1 or session not in marks)

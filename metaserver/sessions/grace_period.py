@@ -1,10 +1,11 @@
-"""After a failover sessions reclaim what they hold (RFC 8881 section 8.4.2). Pure.
+"""The grace period, in which sessions reclaim their state (RFC 8881 section 8.4.2). Pure.
 
-Only the sessions know which files they have open, and what the leader before has promised them.
-Until each session of the state has resumed or ended, nothing is decided that could be wrong.
+After a failover, only the sessions know which files they have open and which leases the previous
+leader granted. Until each session in the state has resumed or ended, the leader defers every
+decision that could conflict with them.
 
-A missing session cannot have been promised what another session holds exclusively all the time, nor
-an inode that is created in this term. So each session can go on with those.
+A missing session cannot hold a lease on an inode on which another session has held a write lease
+continuously, nor on an inode created in this term. So work on those inodes can continue.
 """
 
 from collections.abc import Collection, Iterable
@@ -14,7 +15,7 @@ from .leases import Leases
 
 
 class GracePeriod:
-    """The sessions that have not reclaimed yet. A session that begins later is never among them."""
+    """The *missing* sessions, which have not reclaimed yet. A later session is never among them."""
 
     def __init__(
         self,
@@ -23,9 +24,8 @@ class GracePeriod:
         leases: Leases | None = None,
         next_inode: int = 0,
     ) -> None:
-        """``with_logs``: the sessions that may hold changes which they have not sent yet.
-        ``leases``: those of this leader. ``next_inode``: from this number on, inodes are created
-        in this term."""
+        """``with_logs``: the sessions that may hold unsent changes. ``leases``: this leader's lease
+        table. ``next_inode``: the first inode number that is created in this term."""
         records = list(sessions)
         self._all = {record.session for record in records}
         self._with_leases = {record.session for record in records if record.leases}
@@ -34,7 +34,7 @@ class GracePeriod:
         self._next_inode = next_inode
 
     def reclaimed(self, session: int) -> None:
-        """The session has said what it holds, or is over."""
+        """Record that a session has reported what it holds, or has ended."""
         self._all.discard(session)
         self._with_leases.discard(session)
         self._with_logs.discard(session)
@@ -46,12 +46,12 @@ class GracePeriod:
 
     @property
     def lease_holders(self) -> int:
-        """How many missing sessions may hold promises."""
+        """The number of missing sessions that may hold leases."""
         return len(self._with_leases)
 
     @property
     def log_owners(self) -> int:
-        """How many missing sessions may hold changes that are not in the state."""
+        """The number of missing sessions that may hold changes that are not in the state."""
         return len(self._with_logs)
 
     def others_may_have_changes(self, session: int) -> bool:
@@ -59,12 +59,11 @@ class GracePeriod:
         return len(self._with_logs) > (session in self._with_logs)
 
     def others_may_have_leases(self, session: int) -> bool:
-        """Whether a missing session other than this one may hold promises."""
+        """Whether a missing session other than this one may hold leases."""
         return len(self._with_leases) > (session in self._with_leases)
 
     def may_know(self, session: int, inodes: Iterable[int]) -> bool:
-        """Whether a session that is missing, other than this one, can have been promised one of
-        these inodes."""
+        """Whether a missing session other than this one may hold a lease on one of these inodes."""
         return any(
             inode < self._next_inode and not self._leases.is_exclusive_to(session, inode)
             for inode in inodes

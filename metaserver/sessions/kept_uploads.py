@@ -1,4 +1,4 @@
-"""Staging files that outlive their sessions, so that uploads can resume. In the leader's memory."""
+"""Retains staging files beyond their sessions, so that uploads can resume. Held in memory only."""
 
 from ...fs.limits import UPLOAD_KEPT_MS, UPLOADS_KEPT_MAX
 
@@ -6,20 +6,21 @@ NS_PER_MS = 1_000_000
 
 
 class KeptUploads:
-    """By machine: the number of its access. Changes return the inodes that they release."""
+    """The retained staging files of each machine, identified by its access number. Methods that
+    change the table return the inodes that they release."""
 
     def __init__(self) -> None:
         self._machines: dict[int, int] = {}
-        """By inode."""
+        """The machine of each inode."""
         self._until_ns: dict[int, dict[int, int]] = {}
-        """By machine and inode, the earliest first."""
+        """The expiry times by machine and inode, the earliest first."""
 
     def machine_of(self, inode: int) -> int | None:
-        """For whom an inode is kept."""
+        """The machine for which an inode is retained, or None."""
         return self._machines.get(inode)
 
     def keep(self, machine: int, inode: int, now_ns: int) -> list[int]:
-        """Keep an inode from now on. A machine with too many loses its oldest one."""
+        """Retain an inode from now on. If the machine has too many, its oldest is released."""
         self.discard(inode)
         self._machines[inode] = machine
         own = self._until_ns.setdefault(machine, {})
@@ -27,7 +28,7 @@ class KeptUploads:
         return self.discard(next(iter(own))) if len(own) > UPLOADS_KEPT_MAX else []
 
     def discard(self, inode: int) -> list[int]:
-        """Stop keeping an inode."""
+        """Release an inode."""
         machine = self._machines.pop(inode, None)
         if machine is None:
             return []
@@ -37,7 +38,7 @@ class KeptUploads:
         return [inode]
 
     def expire(self, now_ns: int) -> list[int]:
-        """Stop keeping the inodes whose time is over."""
+        """Release the inodes whose retention has expired."""
         expired: list[int] = []
         for own in list(self._until_ns.values()):
             while own and own[oldest := next(iter(own))] <= now_ns:

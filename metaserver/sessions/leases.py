@@ -1,8 +1,9 @@
-"""Which session was promised what about which inode (``fs/messages/leases.py``). Pure.
+"""The lease table: which session holds which lease on which inode. Pure.
 
-A promise is *held* until it is recalled. The recall is *pending* until the session has answered
-it, has begun anew, or has ended. So a promise that is made again after a recall is a promise of its
-own, and a change that must wait knows which recalls it waits for.
+A lease (``fs/messages/leases.py``) is *held* until it is recalled. The recall is *pending* until
+the session has answered it, has moved to a new connection, or has ended. So a lease that is granted
+again after a recall is a separate lease, and a waiting change knows exactly which recalls it
+awaits.
 """
 
 import heapq
@@ -13,11 +14,12 @@ from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
 from .counted_marks import NO_SESSION, CountedMarks
 
 GENERATION = 256
-"""So many promises in a row are of one age: they share one number instead of having one each."""
+"""This many consecutive leases share one generation number as their age, instead of one number
+each."""
 
 
 class PendingRecall:
-    """What one session is to give up. ``exclusive``: the inodes that it held exclusively."""
+    """The leases that one session must release. ``exclusive``: the inodes under write leases."""
 
     __slots__ = ("_then", "exclusive", "inodes", "is_complete", "session")
 
@@ -29,29 +31,29 @@ class PendingRecall:
         self._then: list[Callable[[PendingRecall], None]] = []
 
     def then(self, call: Callable[["PendingRecall"], None]) -> None:
-        """Have it called when the recall is complete, which it is not yet."""
+        """Register a callback for the completion of the recall, which must still be pending."""
         self._then.append(call)
 
     def finish(self) -> None:
-        """For the table: the recall is complete."""
+        """Mark the recall as complete. Only the lease table calls this."""
         self.is_complete = True
         for call in self._then:
             call(self)
 
 
 class Leases:
-    """All promises of one leader, and what prevents new ones."""
+    """All leases of one leader, and the marks that block new leases."""
 
     def __init__(self, most: int = LEASES_MAX) -> None:
         self.most = most
         self.count = 0
-        """Promises that are held."""
+        """The number of held leases."""
         self.changing = CountedMarks[int]()
-        """Inodes of pending changes."""
+        """The inodes of pending changes."""
         self.claiming = CountedMarks[int]()
-        """Inodes that a session waits to hold exclusively."""
+        """The inodes for which a session awaits a write lease."""
         self._inodes: dict[int, dict[int, int]] = {}
-        """What each session holds, the oldest first, with its generation."""
+        """The leased inodes of each session, the oldest first, with their generations."""
         self._holders: dict[int, int | set[int]] = {}
         """By inode: the only session that holds it, or at least two of them."""
         self._exclusive: dict[int, int] = {}
@@ -63,12 +65,12 @@ class Leases:
         self._made = 0
         self._generation = 0
 
-    # --- making ------------------------------------------------------------------------------
+    # --- granting ----------------------------------------------------------------------------
 
     def lease(self, session: int, inodes: Collection[int]) -> bool:
-        """Make shared promises on all of these inodes, or none: False when another session changes,
-        claims, or exclusively holds one of them. What is held already stays as it is. See
-        ``lacks_space``."""
+        """Grant shared leases on all of these inodes, or on none. Return False if another session
+        changes one of them, or holds or awaits a write lease on it. Existing leases are unchanged.
+        The caller checks ``lacks_space``."""
         if not all(self.may_lease(session, inode) for inode in inodes):
             return False
         for inode in inodes:
@@ -76,7 +78,7 @@ class Leases:
         return True
 
     def may_lease(self, session: int, inode: int) -> bool:
-        """Whether a shared promise is possible now."""
+        """Whether a shared lease can be granted now."""
         return not (
             self.changing.by_others(session, inode)
             or self.claiming.by_others(session, inode)
@@ -84,15 +86,15 @@ class Leases:
         )
 
     def claim(self, session: int, inode: int) -> None:
-        """Make an exclusive promise. There is no conflict (asserted)."""
+        """Grant a write lease. There must be no conflict."""
         assert not self.changing.by_others(session, inode), inode
         assert not self.conflicts(session, (inode,)), inode
         self._hold(session, inode)
         self._exclusive[inode] = session
 
     def reclaim(self, session: int, inode: int) -> bool:
-        """Restore an exclusive promise that the session has held all the time; False: it has not. A
-        change that waits for it recalls it again."""
+        """Restore a write lease that the session has held continuously; return False if it has not.
+        A change that waits for the inode recalls the lease again."""
         if self.conflicts(session, (inode,)):
             return False
         self._hold(session, inode)
@@ -100,11 +102,11 @@ class Leases:
         return True
 
     def count_of(self, session: int) -> int:
-        """The number of inodes that are promised to the session."""
+        """The number of inodes on which the session holds a lease."""
         return len(self._inodes.get(session, ()))
 
     def lacks_space(self, more: int) -> bool:
-        """Whether so many more would be too many: ``recall_oldest`` first."""
+        """Whether ``more`` leases would exceed the limit. If so, call ``recall_oldest`` first."""
         return self.count + more > self.most
 
     def _hold(self, session: int, inode: int) -> None:
@@ -128,49 +130,50 @@ class Leases:
 
     @property
     def has_exclusive(self) -> bool:
-        """Whether any exclusive promise is held, or its recall is pending."""
+        """Whether any write lease is held or being recalled."""
         return bool(self._exclusive) or self._pending_exclusive > 0
 
     @property
     def exclusive(self) -> tuple[int, ...]:
-        """All inodes that are held exclusively, or were until a recall that is pending."""
+        """All inodes whose write lease is held or being recalled."""
         recalls = (one for of_one in self._pending_by_session.values() for one in of_one)
         return (*self._exclusive, *(inode for one in recalls for inode in sorted(one.exclusive)))
 
     def exclusive_by_session(self) -> dict[int, list[int]]:
-        """What each session holds exclusively."""
+        """The inodes under write leases, by session."""
         found: dict[int, list[int]] = {}
         for inode, session in self._exclusive.items():
             found.setdefault(session, []).append(inode)
         return found
 
     def downgrade(self, session: int, inodes: Iterable[int]) -> None:
-        """Its exclusive promises on these are shared ones from now on."""
+        """Turn the session's write leases on these inodes into shared leases."""
         for inode in inodes:
             if self._exclusive.get(inode) == session:
                 del self._exclusive[inode]
 
     def held_among(self, inodes: range) -> list[int]:
-        """Those on which any session holds a promise. This looks at all promises."""
+        """The inodes in the range on which any session holds a lease. This scans all leases."""
         return [inode for inode in self._holders if inode in inodes]
 
     def holders(self, inode: int) -> list[int]:
-        """The sessions that hold a promise on it."""
+        """The sessions that hold a lease on the inode."""
         return self._others(NO_SESSION, inode)
 
     def exclusive_to(self, session: int) -> list[int]:
-        """What a session holds exclusively, or held until a recall that is pending."""
+        """The inodes on which the session's write lease is held or being recalled."""
         found = {inode for inode in self._inodes.get(session, ()) if inode in self._exclusive}
         for one in self._pending_by_session.get(session, ()):
             found |= one.exclusive
         return sorted(found)
 
     def is_exclusive_to(self, session: int, inode: int) -> bool:
-        """Whether this session holds it exclusively."""
+        """Whether the session holds a write lease on the inode."""
         return self._exclusive.get(inode) == session
 
     def is_exclusive_elsewhere(self, session: int, inodes: Iterable[int]) -> bool:
-        """Whether another session holds one of these exclusively, or its recall is pending."""
+        """Whether another session's write lease on one of these inodes is held or being
+        recalled."""
         for inode in inodes:
             if self._exclusive.get(inode, session) != session:
                 return True
@@ -179,7 +182,7 @@ class Leases:
         return False
 
     def conflicts(self, session: int, inodes: Iterable[int]) -> bool:
-        """Whether other sessions hold promises on these, or recalls of such are pending."""
+        """Whether another session's lease on one of these inodes is held or being recalled."""
         for inode in inodes:
             holders = self._holders.get(inode)
             if holders is not None and holders != session:
@@ -191,10 +194,10 @@ class Leases:
         return False
 
     def recall(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
-        """Recall what other sessions hold on these: one PendingRecall for each session, or as many
-        as it takes to fit them into messages."""
+        """Recall the leases of other sessions on these inodes. Return one PendingRecall for each
+        session, or several if its inodes do not fit into one message."""
         found: dict[int, list[int]] = {}
-        for inode in dict.fromkeys(inodes):  # a listing may name one several times
+        for inode in dict.fromkeys(inodes):  # a listing may contain an inode several times
             for holder in self._others(session, inode):
                 found.setdefault(holder, []).append(inode)
         return [
@@ -204,11 +207,11 @@ class Leases:
         ]
 
     def recall_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
-        """As ``recall``, only exclusive promises."""
+        """Like ``recall``, but only for write leases."""
         return self.recall(session, [inode for inode in inodes if inode in self._exclusive])
 
     def pending(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
-        """Pending recalls of what other sessions held on these."""
+        """The pending recalls of other sessions' leases on these inodes."""
         found = {
             one: None
             for inode in inodes
@@ -218,7 +221,7 @@ class Leases:
         return list(found)
 
     def pending_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
-        """As ``pending``, only of exclusive promises."""
+        """Like ``pending``, but only for write leases."""
         found = {
             one: None
             for inode in inodes
@@ -228,7 +231,8 @@ class Leases:
         return list(found)
 
     def recall_oldest(self, count: int) -> list[PendingRecall]:
-        """Recall the ``count`` oldest promises of all sessions: one PendingRecall for each."""
+        """Recall the ``count`` oldest leases. Return one PendingRecall for each affected
+        session."""
         of_each = [self._by_age(session) for session in self._inodes]
         found: dict[int, list[int]] = {}
         for _, session, inode in islice(heapq.merge(*of_each), count):
@@ -255,15 +259,16 @@ class Leases:
             self._pending.setdefault(inode, {})[recall] = None
         return recall
 
-    # --- ends --------------------------------------------------------------------------------
+    # --- completion --------------------------------------------------------------------------
 
     @property
     def pending_count(self) -> int:
-        """How many recalls are pending."""
+        """The number of pending recalls."""
         return sum(map(len, self._pending_by_session.values()))
 
     def complete(self, recall: PendingRecall) -> None:
-        """The recall was answered, or is not needed any more. A second call does nothing."""
+        """Complete a recall that was answered or has become unnecessary. A second call does
+        nothing."""
         if recall.is_complete:
             return
         _discard(self._pending_by_session, recall.session, recall)
@@ -273,14 +278,14 @@ class Leases:
         recall.finish()
 
     def end(self, session: int) -> None:
-        """The session is over, or begins anew: it holds nothing, and its recalls are complete."""
+        """Drop the leases and complete the recalls of a session that has ended or reconnected."""
         for inode in list(self._inodes.get(session, ())):
             self._drop(session, inode)
         for recall in list(self._pending_by_session.get(session, ())):
             self.complete(recall)
 
     def forget(self, inodes: Iterable[int]) -> None:
-        """These inodes are deleted. Nothing about them will change, so no promise is needed."""
+        """Drop the leases on deleted inodes, which cannot change again."""
         for inode in inodes:
             for holder in self.holders(inode):
                 self._drop(holder, inode)

@@ -1,7 +1,8 @@
-"""Which session has which inode open. In the leader's memory only.
+"""Tracks which session has which inode open, in the leader's memory only.
 
-After a failover the sessions say again what they have open. Until all have, no file may be deleted.
-A file that a client opened under a promise is missing here until the client announces it.
+After a failover the sessions report their open files again. No file may be deleted until all have
+done so. A file that a client opened under a lease is not in this table until the client announces
+it.
 """
 
 from collections.abc import Iterable
@@ -19,7 +20,7 @@ class OpenFiles:
 
     @property
     def settled(self) -> bool:
-        """Whether all sessions have said what they have open."""
+        """Whether all sessions have reported their open files."""
         return not self._grace_period.is_active
 
     def is_open(self, inode: int) -> bool:
@@ -33,12 +34,13 @@ class OpenFiles:
         return len(self._inodes.get(session, ()))
 
     def open(self, session: int, inode: int) -> None:
-        """The session has it open. To open it twice is the same as once."""
+        """Record that the session has the inode open. The call is idempotent."""
         self._inodes.setdefault(session, set()).add(inode)
         self._holders.setdefault(inode, set()).add(session)
 
     def release(self, session: int, inodes: Iterable[int]) -> list[int]:
-        """The session has closed them; those of them that no session has open any more."""
+        """Record that the session has closed these inodes. Return those that no session has open
+        now."""
         held = self._inodes.get(session, set())
         closed: list[int] = []
         for inode in held.intersection(inodes):
@@ -51,7 +53,8 @@ class OpenFiles:
         return sorted(closed)
 
     def resume(self, session: int, inodes: Iterable[int]) -> list[int]:
-        """The session has exactly these open; those that it had, and no session has any more."""
+        """Replace the session's set of open inodes. Return the closed ones that no session has
+        open."""
         wanted = set(inodes)
         closed = self.release(session, self._inodes.get(session, set()) - wanted)
         for inode in wanted:
@@ -59,7 +62,7 @@ class OpenFiles:
         return closed
 
     def end(self, session: int) -> list[int]:
-        """The session is over; what no session has open any more."""
+        """Close all inodes of an ended session. Return those that no session has open now."""
         closed = self.release(session, list(self._inodes.get(session, ())))
         self._inodes.pop(session, None)
         return closed

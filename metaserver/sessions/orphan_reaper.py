@@ -1,8 +1,9 @@
-"""Deletes orphans: files without a name, as soon as no session has them open.
+"""Deletes orphans, the inodes without a name, as soon as no session has them open.
 
-After a change of the leader nothing is deleted before it is known what is open. Only chunks that
-were cut off from long files, and what removed snapshots had, go at once: nobody has those open.
-The staging file of an interrupted upload stays for a limited time (`kept_uploads.py`).
+After a failover no orphan is deleted until the open files are known. Only *leftovers* are deleted
+immediately, because no session can have them open: the chunks truncated from long files, and the
+contents of removed snapshots. The staging file of an interrupted upload is retained for a limited
+time (`kept_uploads.py`).
 """
 
 import logging
@@ -20,18 +21,19 @@ from .leases import Leases
 from .open_files import OpenFiles
 
 REAPED_AT_ONCE = 100
-"""With snapshots, each inode takes about 0.15 ms of CPU."""
+"""The most inodes in one entry. With snapshots, each takes about 0.15 ms of CPU."""
 LOOK_MS = 1_000
-"""How often to look for such leftovers."""
+"""The interval between checks for leftovers."""
 RETRY_MS = 1_000
 REAP_TIMEOUT_MS = 3_000
-"""A client that closes a file says so some 100 ms later, or more under load."""
+"""How long a new orphan is expected to release its space. A client reports a close after some 100
+ms, or later under load."""
 
 log = logging.getLogger(__name__)
 
 
 class OrphanReaper:
-    """Of one leader. ``now_ns`` is its clock."""
+    """Deletes orphans under one leader. ``now_ns`` is the leader's clock."""
 
     def __init__(
         self,
@@ -47,19 +49,19 @@ class OrphanReaper:
         self._leases = leases
         self._now_ns = now_ns
         self._waiting: dict[int, None] = {}
-        """Inodes to delete, in the order in which they came."""
+        """The inodes to delete, in order of arrival."""
         self._work = trio.Event()
         self._uploads = KeptUploads()
         self._swept = False
         self._orphaned_ns: int | None = None
 
     def orphaned(self, inode: int) -> None:
-        """An inode has just lost its last name."""
+        """Handle an inode that has just lost its last name."""
         self._orphaned_ns = self._now_ns()
         self.reap([inode])
 
     def reap(self, inodes: Iterable[int]) -> None:
-        """Delete those of them that have no name, if no session has them open."""
+        """Queue for deletion those of the inodes that are orphans and not in use."""
         if not self._open_files.settled:
             return
         found = [
@@ -75,50 +77,50 @@ class OrphanReaper:
         if self._uploads.machine_of(inode) is None:
             return False
         found = self._state.tables.inodes.get(inode)
-        if found is None or not found.size:  # it was published
+        if found is None or not found.size:  # the file was published
             self._uploads.discard(inode)
             return False
         return True
 
     def is_kept_for(self, machine: int, inode: int) -> bool:
-        """Whether an inode is a kept staging file of a machine."""
+        """Whether an inode is a staging file that is retained for this machine."""
         return self._uploads.machine_of(inode) == machine
 
     def keep_upload(self, machine: int, session: int, inode: int) -> None:
-        """See ``KeepUpload``."""
+        """Perform a ``KeepUpload``."""
         is_free = self._uploads.machine_of(inode) is None
         is_new = is_free and self._open_files.is_open_in(session, inode)
         if not (is_new or self.is_kept_for(machine, inode)) or not self._state.is_orphan(inode):
-            raise TideError(Code.INVALID, f"inode {inode} is no upload of this machine")
+            raise TideError(Code.INVALID, f"inode {inode} is not an upload of this machine")
         self._open_files.open(session, inode)
         self.reap(self._uploads.keep(machine, inode, self._now_ns()))
 
     def discard_upload(self, machine: int, inode: int) -> None:
-        """See ``DiscardUpload``."""
+        """Perform a ``DiscardUpload``."""
         if self.is_kept_for(machine, inode):
             self.reap(self._uploads.discard(inode))
 
     def wake(self) -> None:
-        """There may be leftovers."""
+        """Wake the task, because there may be leftovers."""
         self._work.set()
 
     def sweep(self) -> None:
-        """Look at all orphans, once in a term, as soon as it is known what is open."""
+        """Examine all orphans, once per term, as soon as the open files are known."""
         if self._open_files.settled and not self._swept:
             self._swept = True
             self.reap(self._state.orphans())
 
     @property
     def frees_space(self) -> bool:
-        """Whether a file lost its last name a moment ago and is still there. It counts against the
-        quota until it is deleted, which waits for the client to say that it has closed it."""
+        """Whether a file has just lost its last name and is not deleted yet. It counts against the
+        quota until its deletion, which waits for the client to report the close."""
         if self._orphaned_ns is None:
             return False
         is_fresh = self._now_ns() - self._orphaned_ns < REAP_TIMEOUT_MS * 10**6
         return is_fresh and self._state.has_orphans()
 
     async def run(self) -> None:
-        """For ever. NOT_LEADER when the term is over."""
+        """Delete orphans and leftovers, until cancelled. Raises NOT_LEADER when the term ends."""
         while True:
             with trio.move_on_after(LOOK_MS / 1000):
                 await self._work.wait()
@@ -128,8 +130,9 @@ class OrphanReaper:
                 await self._reap_some()
 
     async def _reap_some(self) -> None:
-        """The inodes stop waiting before the entry is proposed, since they may come again until it
-        is answered: the entry itself makes an orphan of a file whose bin has just been emptied."""
+        """Delete one batch. Its inodes leave the queue before the entry is proposed, because they
+        may be queued again before the reply: the entry itself orphans a file whose hour of trash
+        has just been purged."""
         batch = list(islice(self._waiting, REAPED_AT_ONCE))
         for inode in batch:
             del self._waiting[inode]

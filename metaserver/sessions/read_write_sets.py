@@ -1,7 +1,7 @@
-"""The inodes that a request writes and reads, and those that its reply tells of. Pure.
+"""Computes the inodes that a request writes and reads, and those that its reply describes. Pure.
 
-A missing inode would break a promise, and one too many costs no more than a recall. So these sets
-may be too large. An inode number that does not exist does no harm.
+A missing inode would violate a lease, whereas a surplus inode costs only a recall. So these sets
+may be too large. An inode number that does not exist is harmless.
 """
 
 from collections.abc import Callable
@@ -27,21 +27,21 @@ _OF_INODES = {keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, ke
 
 
 def write_set(state: State, change: meta.Change[Any]) -> Inodes:
-    """The inodes that ``change`` may change, as the state is now: their attributes (but not atime,
-    which may be old under a promise), names, bytes, and extended attributes."""
+    """The inodes whose attributes, entries, data or extended attributes ``change`` may alter in the
+    current state. Changes of atime are excluded, because it may be stale under a lease."""
     found = WRITE_SETS[type(change)](state, change)
     return found if len(found) < 2 else tuple(dict.fromkeys(found))
 
 
 def changed_names(change: meta.Change[Any]) -> Names:
-    """The names, each with its directory, that may lead to another inode after ``change``."""
+    """The (directory, name) pairs that may resolve to another inode after ``change``."""
     find = CHANGED_NAMES.get(type(change))
     return () if find is None else find(change)
 
 
 def resolves_names(change: meta.Change[Any]) -> bool:
-    """Whether the write set of ``change``, or what its reply tells of, depends on what one of its
-    ``changed_names`` leads to when it is applied."""
+    """Whether the write set or the reply of ``change`` depends on how one of its ``changed_names``
+    resolves when it is applied."""
     return isinstance(change, _RESOLVING) or (
         isinstance(change, meta.Create) and not change.exclusive
     )
@@ -55,7 +55,7 @@ def read_set(state: State, request: Request[Any]) -> Inodes:
 
 
 def reply_set(reply: Message) -> Inodes:
-    """The inodes that a reply which can be ``leased`` tells of."""
+    """The inodes that a reply describes, if it is of a type that can be ``leased``."""
     find = REPLY_SETS.get(type(reply))
     return NONE if find is None else find(reply)
 
@@ -89,12 +89,13 @@ def _publication(state: State, request: meta.Publish) -> Inodes:
 
 
 def _xattr(state: State, request: meta.SetXattr | meta.RemoveXattr) -> Inodes:
-    """The caching mode of a directory also matters to clients that know only its name."""
+    """The consistency mode of a directory also matters to clients that have cached only its
+    name."""
     return _root(state, request.inode) if request.name == MODE_XATTR else _permitted(state, request)
 
 
 def _permitted(state: State, request: Any) -> Inodes:
-    """``.snapshots`` has the owner and the permissions of its directory."""
+    """Includes ``.snapshots``, which has the owner and the permissions of its directory."""
     if request.inode in state.tables.history.directories:
         return (request.inode, inode_in(DIRECTORY, request.inode))
     return (request.inode,)
@@ -105,7 +106,7 @@ def _removal(state: State, request: meta.Unlink | meta.RemoveDirectory) -> Inode
 
 
 def _rename(state: State, request: meta.Rename) -> Inodes:
-    """Also the inode that is displaced or exchanged."""
+    """Includes the inode that is replaced or exchanged."""
     return (
         request.parent,
         request.new_parent,
@@ -115,7 +116,7 @@ def _rename(state: State, request: meta.Rename) -> Inodes:
 
 
 def _restoration(state: State, request: trash.Restore) -> Inodes:
-    """A deleted file may be open, or have other names."""
+    """Includes the restored file, which may be open or have other names."""
     written = (request.new_parent, *_named(state, request.new_parent, request.new_name))
     try:
         entry = state.tables.trash.tree.find(source_of(state.tables, request.parent), request.name)
@@ -135,7 +136,7 @@ def _restored_entries(state: State, request: trash.RestoreEntries) -> Inodes:
 
 
 def _reintegration(state: State, request: modlog.Reintegrate) -> Inodes:
-    """Also what it creates, which is promised to its session before others can find it."""
+    """Includes the created inodes, which are leased to the session before others can find them."""
     made = [one.inode for one in request.changes if one.inode]
     return (*made, *(inode for one in request.changes for inode in write_set(state, one.request)))
 
@@ -151,12 +152,12 @@ def _root(state: State, inode: int) -> Inodes:
 
 
 def _snapshot(state: State, request: Any) -> Inodes:
-    """The directory, and the one with its snapshots."""
+    """The directory and its ``.snapshots`` directory."""
     return (request.directory, inode_in(DIRECTORY, request.directory))
 
 
 def snapshot_inodes(state: State, change: snapshots.RemoveSnapshot) -> range:
-    """The numbers of everything in a snapshot. Another one may get them later."""
+    """The range of inode numbers in a snapshot. A later snapshot may reuse them."""
     one = state.tables.history.list.named(change.directory, change.name)
     return range(0) if one is None else range(inode_in(one.number, 0), inode_in(one.number + 1, 0))
 
@@ -166,8 +167,8 @@ def _mount(state: State, request: volumes.MountVolume) -> Inodes:
 
 
 def _corrected(state: State, change: entries.CorrectRecords) -> Inodes:
-    """The keys of what belongs to an inode begin with its number. A name also concerns the inode
-    that it leads to."""
+    """The keys of an inode's records begin with its number. A directory entry also affects its
+    target inode."""
     found = [one for one in change.changes if one.key[:1] in _OF_INODES]
     names = [one.after or one.before for one in found if one.key[:1] == keys.DENTRY]
     return (
@@ -177,7 +178,7 @@ def _corrected(state: State, change: entries.CorrectRecords) -> Inodes:
 
 
 def _reconnected(state: State, change: entries.Reconnect) -> Inodes:
-    """Also the directory that gets it, and the one above that."""
+    """Includes the directory that receives the inode, and the parent of that directory."""
     inode = state.tables.inodes.get(change.inode)
     top = 0 if inode is None else inode.volume
     return (change.inode, change.directory, top, *_named(state, top, LOST_FOUND))
@@ -224,7 +225,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     entries.CorrectUsage: _nothing,
     entries.RaiseNumbers: _nothing,
 }
-"""For every kind of Change. An open with O_TRUNC is a SetAttributes."""
+"""The write set of every kind of Change. An open with O_TRUNC is a SetAttributes."""
 
 
 def _own_name(change: Any) -> Names:
@@ -260,11 +261,11 @@ CHANGED_NAMES: dict[type[meta.Change[Any]], Callable[[Any], Names]] = {
 _RESOLVING = (meta.Unlink, meta.RemoveDirectory, meta.Rename, modlog.Reintegrate, trash.Restore)
 
 
-# --- reads, also those that are part of a change -------------------------------------------------
+# --- reads, including those that are part of a change --------------------------------------------
 
 
 def _found_by_create(state: State, request: meta.Create) -> Inodes:
-    """If the file exists already, the reply tells of it."""
+    """If the file already exists, the reply describes it."""
     return _named(state, request.parent, request.name)
 
 
@@ -280,7 +281,7 @@ READ_SETS: dict[type[Request[Any]], Callable[[State, Any], Inodes]] = {
     meta.GetLayout: _inode,
     meta.GetExtents: _inode,
     meta.Create: _found_by_create,
-    meta.CreateUnnamed: _parent,  # whose group and access list the file inherits
+    meta.CreateUnnamed: _parent,  # the file inherits the parent's group and ACL
     locks.SetLock: _inode,
     locks.Withdraw: _inode,
     locks.TestLock: _inode,

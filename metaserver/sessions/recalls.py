@@ -1,8 +1,8 @@
-"""Promises on the connections: a reply makes them, and a Recall on the same connection ends them.
+"""Grants leases in replies, and ends them with a Recall on the same connection.
 
-A connection keeps its order, so a Recall arrives behind every reply that made the promise. (A
-Recall that waits for a credit lets later replies pass. The client gives up their promises as well,
-and only this side still counts on them, which does no harm.)
+A connection preserves order, so a Recall arrives after every reply that granted the lease. (Later
+replies can overtake a Recall that waits for a credit. The client then releases their leases as
+well, and only the leader still counts them as held, which is harmless.)
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ log = logging.getLogger(__name__)
 
 
 class RecallStatistics:
-    """What GetMetrics tells of recalls: those of this process, in all terms that it led."""
+    """The recall metrics of this process for GetMetrics, across all terms that it has led."""
 
     def __init__(self) -> None:
         self.leases = Leases()
-        """Those of the last term that this member led."""
+        """The lease table of the last term that this member led."""
         self.sent = 0
         self.answered = 0
         self.longest_ns = 0
@@ -58,7 +58,7 @@ class RecallStatistics:
 
 
 class Recalls:
-    """Makes the promises of one leader, and recalls them."""
+    """Grants and recalls the leases of one leader."""
 
     def __init__(
         self,
@@ -75,35 +75,35 @@ class Recalls:
         self._statistics = statistics
         self._leases = statistics.leases = sessions.leases
         self._leased_to: set[int] = set()
-        """The sessions that want promises, since they were last opened or resumed."""
+        """The sessions that want leases, since they were last opened or resumed."""
 
     # --- sessions ----------------------------------------------------------------------------
 
     def begin(self, session: int) -> None:
-        """A session that wants promises continues on a new connection. It holds none there: it does
-        not rely on what it was told on the old one."""
+        """Reset a session that wants leases on its new connection. It starts without leases,
+        because the client does not rely on those from the old connection."""
         self._leases.end(session)
         self._leased_to.add(session)
 
     def end(self, session: int) -> None:
-        """The session is over: it holds nothing, and changes that wait for it continue."""
+        """Drop the leases of an ended session, so that changes that wait for it continue."""
         self._leased_to.discard(session)
         self._leases.end(session)
 
     def session_on(self, peer: Peer) -> int:
-        """The session on this connection, if it wants promises; else 0."""
+        """The session on this connection if it wants leases; otherwise 0."""
         session = self._connections.session_on(peer)
         return session if session in self._leased_to else 0
 
     def wants_leases(self, session: int) -> bool:
-        """Whether the session wants promises, connected or not."""
+        """Whether the session wants leases, connected or not."""
         return session in self._leased_to
 
-    # --- promising ---------------------------------------------------------------------------
+    # --- granting ----------------------------------------------------------------------------
 
     def leased(self, peer: Peer, reply: Message) -> Message:
-        """``reply``, marked as promised if that is possible. Send it at once: a later Recall must
-        come behind it."""
+        """Return ``reply``, marked as leased if possible. Send it immediately, so that it precedes
+        any later Recall."""
         session = self._connections.session_on(peer)
         if session not in self._leased_to:
             return reply
@@ -112,13 +112,13 @@ class Recalls:
             return reply
         grace_period = self._sessions.grace_period
         if grace_period.others_may_have_leases(session) and grace_period.may_know(session, inodes):
-            return reply  # a session that is missing may hold it exclusively
+            return reply  # a missing session may hold a write lease
         if self.make_space(len(inodes)) and self._leases.lease(session, inodes):
             return msgspec.structs.replace(reply, leased=True)
         return reply
 
     def confirmed(self, session: int, inodes: list[int]) -> Nodes:
-        """The answer to a Confirm: the inodes that can be promised at once."""
+        """The reply to a Confirm: the inodes that can be leased immediately."""
         found = []
         for inode in inodes[:CONFIRMED_MAX]:
             record = self._state.tables.inodes.get(inode)
@@ -127,8 +127,8 @@ class Recalls:
         return Nodes(found)
 
     def make_space(self, more: int) -> bool:
-        """Recall the oldest promises if so many more do not fit; whether they fit then. A promise
-        is not counted any more as soon as it is recalled, so there is nothing to wait for."""
+        """Recall the oldest leases if ``more`` do not fit, and return whether they fit afterwards.
+        A recalled lease stops counting immediately, so there is no need to wait."""
         if self._leases.lacks_space(more):
             self.send(self._leases.recall_oldest(LEASES_RECALLED_AT_ONCE))
         return not self._leases.lacks_space(more)
@@ -136,13 +136,13 @@ class Recalls:
     # --- recalling ---------------------------------------------------------------------------
 
     def send(self, recalls: Iterable[PendingRecall]) -> None:
-        """Send what the table has just recalled. A session without a connection cannot be asked:
-        its recall is complete when it resumes or ends."""
+        """Send the recalls that the table has just created. The recall of a disconnected session
+        completes when the session resumes or ends."""
         for recall in recalls:
             self._send(recall, self._clock.now_ns())
 
     async def wait_complete(self, recalls: Iterable[PendingRecall]) -> None:
-        """Return when each of them is answered, or not needed any more."""
+        """Wait until each recall is answered or has become unnecessary."""
         left = set(recalls)
         if not left:
             return
@@ -158,8 +158,8 @@ class Recalls:
         await complete.wait()
 
     async def downgrade(self) -> None:
-        """Have sessions with many exclusive promises give up those that they do not use. Nobody may
-        get a new one meanwhile, except on what it creates."""
+        """Ask sessions with many write leases to downgrade the unused ones. No session may get a
+        new write lease meanwhile, except on inodes that it creates."""
         async with trio.open_nursery() as nursery:
             for session, inodes in self._leases.exclusive_by_session().items():
                 peer = self._connections.peer_of(session)
@@ -169,7 +169,7 @@ class Recalls:
     async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
         try:
             reply = await peer.call(Downgrade(), timeout_ms=RECALL_TIMEOUT_MS)
-        except TideError:  # such as a client that does not know the request: they are recalled
+        except TideError:  # for example, a client without this request: its leases are recalled
             return
         if self._connections.peer_of(session) is peer:
             kept = set(reply.kept)
@@ -197,25 +197,27 @@ class Recalls:
         )
 
     def _failed(self, recall: PendingRecall, peer: Peer, sent_ns: int, error: TideError) -> None:
-        """The session resumes on a new connection, and holds nothing there; or its time is up."""
+        """Handle a failed Recall. The session either resumes on a new connection, without leases,
+        or expires."""
         if recall.is_complete or peer.closed:
             return
-        if error.code is Code.BUSY:  # it is alive, and cannot commit yet what it has written
+        if error.code is Code.BUSY:  # the client is alive, but cannot commit its writes yet
             self._ask(recall, peer, self._clock.now_ns())
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
         if waited_ms < self._sessions.session_leases.lease_ms:
-            peer.close(f"it failed to give up promises: {error}")
+            peer.close(f"it failed to release its leases: {error}")
             return
         log.warning(
-            "session %d has not answered a Recall of %d inodes for %d ms, its lease: it is revoked",
+            "session %d has not answered a Recall of %d inodes for %d ms, its session lease: it is"
+            " revoked",
             recall.session,
             len(recall.inodes),
             waited_ms,
         )
         self._statistics.sessions_ended += 1
         self._sessions.session_leases.revoke(recall.session)
-        peer.close("its session is revoked: it did not answer a Recall within its lease")
+        peer.close("its session is revoked: it did not answer a Recall within its session lease")
 
     def _note_duration(self, since_ns: int) -> None:
         waited_ns = self._clock.now_ns() - since_ns

@@ -1,7 +1,7 @@
-"""Until when each session is alive, by the leader's clock. Pure: every call is given the time.
+"""Tracks the expiry of each session by the leader's clock. Pure: the caller passes the time.
 
-For the client a lease of ``lease_ms`` begins when it *sent* its request. The leader waits longer,
-by as much as the two clocks may drift apart, so the client always stops first.
+For the client, a session lease of ``lease_ms`` begins when it *sent* its request. The leader waits
+longer by the maximum drift between the two clocks, so the client always stops first.
 """
 
 from ...fs.limits import CLOCK_DRIFT_MS, CLOCK_DRIFT_PARTS
@@ -10,11 +10,11 @@ _MS = 10**6
 
 
 class SessionLeases:
-    """One deadline for each living session."""
+    """One deadline for each live session."""
 
     def __init__(self, lease_ms: int, *, earlier_ms: int = 0, now_ns: int = 0) -> None:
-        """``earlier_ms``: the longest lease that earlier leaders may have given. It may have begun
-        just before ``now_ns``, so no session expires within it."""
+        """``earlier_ms``: the longest session lease that earlier leaders may have granted. It may
+        have begun just before ``now_ns``, so no session expires within that time."""
         self.lease_ms = lease_ms
         self._wait_ns = _waited_ns(lease_ms)
         self.earlier_until_ns = now_ns + _waited_ns(earlier_ms) if earlier_ms else 0
@@ -23,7 +23,7 @@ class SessionLeases:
         self._revoked: set[int] = set()
 
     def renew(self, session: int, now_ns: int) -> None:
-        """The session was heard of. That has no effect if it has expired or is revoked."""
+        """Renew a session lease, unless the session has expired or is revoked."""
         if session not in self._expired and session not in self._revoked:
             # Removed first: the dict stays in the order of the deadlines.
             self._deadlines.pop(session, None)
@@ -33,7 +33,7 @@ class SessionLeases:
         return session in self._deadlines and session not in self._revoked
 
     def expire(self, now_ns: int) -> list[int]:
-        """Sessions whose lease has just ended."""
+        """Mark and return the sessions whose session lease has just ended."""
         if now_ns < self.earlier_until_ns:
             return []
         expired: list[int] = []
@@ -48,19 +48,20 @@ class SessionLeases:
         return expired
 
     def revoke(self, session: int) -> None:
-        """Refuse the session from now on. It still expires at its deadline and not before: until
-        then its client may rely on the lease, for it may not know yet that it is revoked."""
+        """Refuse the session from now on. It still expires only at its deadline: until then its
+        client may rely on the session lease, because it may not know of the revocation."""
         if session in self._deadlines:
             self._revoked.add(session)
 
     def expire_now(self, session: int) -> None:
-        """The client has given the session up, so nothing relies on the rest of its lease."""
+        """Expire a session that its client has abandoned, so nothing relies on its remaining
+        time."""
         if self._deadlines.pop(session, None) is not None:
             self._revoked.discard(session)
             self._expired.add(session)
 
     def idle_ns(self, session: int, now_ns: int) -> int:
-        """The time since the last renewal; a whole lease if the session has expired."""
+        """The time since the last renewal; a whole session lease if the session has expired."""
         return max(0, now_ns + self._wait_ns - self._deadlines.get(session, now_ns))
 
     def left_ns(self, session: int, now_ns: int) -> int:
@@ -74,7 +75,7 @@ class SessionLeases:
         return sorted(self._expired)
 
     def end(self, session: int) -> None:
-        """The session is over."""
+        """Forget an ended session."""
         self._deadlines.pop(session, None)
         self._expired.discard(session)
         self._revoked.discard(session)
@@ -86,5 +87,5 @@ class SessionLeases:
 
 
 def _waited_ns(lease_ms: int) -> int:
-    """How long the leader waits: until the lease is over by the slowest clock of a client."""
+    """How long the leader waits: until the session lease has ended by the slowest client clock."""
     return int((lease_ms + lease_ms / CLOCK_DRIFT_PARTS + CLOCK_DRIFT_MS) * _MS)

@@ -1,7 +1,7 @@
-"""The sessions of one term: their leases, what they have open and were promised, and their end.
+"""Manages the sessions during one term: session leases, open files, leases and expiry.
 
-All of it is in memory. After a failover the sessions resume and name again what they hold. Until
-all have, nothing is deleted that one of them may have open.
+These tables are held in memory only. After a failover the sessions resume and report what they
+hold. Until all have done so, nothing is deleted that one of them may have open.
 """
 
 import logging
@@ -24,13 +24,13 @@ from .session_leases import SessionLeases
 RETRY_MS = 1_000
 SUSPECTS_PER_ENTRY = 1_000
 INODES_PER_SLICE = 100
-"""After so many have been looked up, other tasks get their turn."""
+"""The number of inodes to look up before yielding to other tasks."""
 
 log = logging.getLogger(__name__)
 
 
 class SessionManager:
-    """The tables about sessions of one leader, and the task that ends sessions."""
+    """One leader's session tables, and the task that ends expired sessions."""
 
     def __init__(self, state: State, driver: Driver, clock: PauseAwareClock, lease_ms: int) -> None:
         self._state = state
@@ -47,43 +47,45 @@ class SessionManager:
         self._leases_changed = trio.Event()
 
     async def begin(self) -> None:
-        """Before any session is served. NOT_LEADER: the term is over."""
+        """Prepare the term before any session is served. Raises NOT_LEADER if the term has
+        ended."""
         await self._log_longer_lease()
         self.orphans.sweep()
 
     async def run(self) -> None:
-        """End sessions that are silent, and delete files that nobody can open. For ever."""
+        """End silent sessions and delete unused orphans, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_expiring)
             nursery.start_soon(self._forget_longer_lease)
             nursery.start_soon(self.orphans.run)
 
-    # --- the life of a session ---------------------------------------------------------------
+    # --- session life cycle ------------------------------------------------------------------
 
     def renew(self, session: int) -> None:
-        """The session was heard of: renew its lease."""
+        """Renew the session lease after a request of the session."""
         self.session_leases.renew(session, self._clock.now_ns())
 
     def started(self, session: int) -> None:
-        """The session is in the state: it has a lease from now on."""
+        """Start the session lease of a session that was just added to the state."""
         self.renew(session)
         self._leases_changed.set()
 
     def opened(self, session: int) -> None:
-        """The client has opened the session, perhaps once more, and holds nothing from before."""
+        """Record that the client has opened the session, perhaps in a retry, and has nothing to
+        reclaim."""
         self.renew(session)
         self.grace_period.reclaimed(session)
         self.orphans.sweep()
 
     def resume(self, session: int, open_inodes: Iterable[int]) -> None:
-        """The session has just these files open."""
+        """Resume a session that has exactly these files open."""
         self.renew(session)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.resume(session, open_inodes))
         self.orphans.sweep()
 
     def end(self, session: int) -> None:
-        """The session is not in the state any more. Its promises end with its recalls."""
+        """Clean up a session that was removed from the state. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.end(session))
@@ -92,7 +94,7 @@ class SessionManager:
     # --- expiry ------------------------------------------------------------------------------
 
     def expire_now(self, session: int) -> None:
-        """End a session that its client has given up, as if its lease were over."""
+        """End a session that its client has abandoned, as if it had expired."""
         self.session_leases.expire_now(session)
         self._leases_changed.set()
 
@@ -111,18 +113,18 @@ class SessionManager:
             await self._sleep_until(self.session_leases.next_deadline_ns())
 
     async def _suspect_its_chunks(self, session: int) -> None:
-        """Mark what a lost session may have written as suspect, before its promises end and others
-        use the files.
+        """Mark the chunks that an expired session may have written as in doubt, before its leases
+        end and other sessions use the files.
 
-        Nobody else knows what it did to files that it held exclusively. The state names files whose
-        bytes it may have changed without a report. What an fsync has called safe must be seen
-        there, also when this leader never knew of the promises.
+        Only the session knew what it did to files under its write leases. The state lists the files
+        whose data it may have overwritten without a report. Every write that an fsync has
+        acknowledged must be visible in those files, even if this leader never knew of the leases.
         """
         handles: list[int] = []
         inodes = {*self.leases.exclusive_to(session), *self._state.overwritten_in(session)}
         for number, inode in enumerate(sorted(inodes)):
             if number % INODES_PER_SLICE == 0:
-                await trio.lowlevel.checkpoint()  # followers must hear of this leader meanwhile
+                await trio.lowlevel.checkpoint()  # followers must receive heartbeats meanwhile
             handles += self._state.handles_of(inode)
             while len(handles) >= SUSPECTS_PER_ENTRY:
                 await self._driver.perform(DoubtChunks(handles[:SUSPECTS_PER_ENTRY]))
@@ -131,8 +133,7 @@ class SessionManager:
             await self._driver.perform(DoubtChunks(handles))
 
     async def _sleep_until(self, deadline_ns: int | None) -> None:
-        """Wait for the next deadline; only for a moment when the end of a session is to be tried
-        again."""
+        """Wait for the next deadline, or only briefly if ending a session must be retried."""
         left_s = math.inf
         if self.session_leases.expired():
             left_s = RETRY_MS / 1000
@@ -142,10 +143,11 @@ class SessionManager:
         with trio.move_on_after(left_s):
             await self._leases_changed.wait()
 
-    # --- the length of a lease ---------------------------------------------------------------
+    # --- the duration of the session lease ---------------------------------------------------
 
     def _new_session_leases(self, lease_ms: int) -> SessionLeases:
-        """Every session has a whole lease from the beginning of this term."""
+        """Create the table, with a whole session lease for every session from the start of the
+        term."""
         earlier_ms = self._state.totals.lease_ms
         session_leases = SessionLeases(lease_ms, earlier_ms=earlier_ms, now_ns=self._began_ns)
         for record in self._state.sessions():
@@ -153,8 +155,8 @@ class SessionManager:
         return session_leases
 
     async def _log_longer_lease(self) -> None:
-        """Log a lease that is longer than that of earlier leaders, before any session gets it.
-        Without room for the entry the shorter one is used in this term."""
+        """Log a session lease that is longer than that of earlier leaders, before any session gets
+        it. If the log has no space for the entry, this term uses the shorter duration."""
         earlier_ms = self._state.totals.lease_ms
         if not 0 < earlier_ms < self.session_leases.lease_ms:
             return
@@ -167,8 +169,8 @@ class SessionManager:
             self.session_leases = self._new_session_leases(earlier_ms)
 
     async def _forget_longer_lease(self) -> None:
-        """When the last lease is over that an earlier leader may have given, log the shorter
-        one."""
+        """Log a shorter session lease, once all that earlier leaders may have granted have
+        ended."""
         if self._state.totals.lease_ms <= self.session_leases.lease_ms:
             return
         await trio.sleep(

@@ -1,1 +1,1 @@
-"""The other metaservers: transport, snapshots sent and received."""
+"""Communication with the other metaservers: the transport and snapshot transfers."""

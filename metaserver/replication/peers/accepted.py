@@ -1,4 +1,4 @@
-"""Members that opened a connection to this one: which are accepted, and under which id."""
+"""Decides which incoming connections of members are accepted, and under which id."""
 
 import logging
 
@@ -20,24 +20,25 @@ log = logging.getLogger(__name__)
 
 
 class _MemberProcess(msgspec.Struct, eq=False):
-    """One process of another member. ``run`` tells it from others that claim the same id."""
+    """One process of another member. ``run`` distinguishes it from others with the same id."""
 
     run: int
     peers: list[Peer]  # the newest last
     heard_ns: int
     disputed_ns: int = 0
-    """When another process first claimed this one's id; 0: none has."""
+    """When another process first claimed this id; 0 if none has."""
     duplicate: str = ""
     duplicate_ns: int = 0
     """When ``duplicate``, another process with this id, was last refused."""
 
     def open_peers(self) -> list[Peer]:
-        """Its open connections."""
+        """The open connections of the process."""
         return [peer for peer in self.peers if not peer.closed]
 
 
 class AcceptedMembers:
-    """The members that have greeted this one. Only on their connections messages are accepted."""
+    """The members that have greeted this member. Messages are accepted only on their
+    connections."""
 
     def __init__(self, identity: Identity, addresses: MemberAddresses, clock: Clock) -> None:
         self._identity = identity
@@ -46,10 +47,10 @@ class AcceptedMembers:
         self._processes: dict[int, _MemberProcess] = {}
 
     def greet(self, peer: Peer, run: int) -> None:
-        """A member makes itself known on this connection, or says that it is alive.
+        """Handle a greeting, with which a member introduces itself or shows that it is alive.
 
-        WRONG_ROLE, WRONG_CLUSTER, FOREIGN_FOLDER or INVALID, in words, when it is not accepted;
-        BUSY when that is not known yet.
+        Raises WRONG_ROLE, WRONG_CLUSTER, FOREIGN_FOLDER or INVALID, with the reason, if the member
+        is refused, and BUSY if that cannot be decided yet.
         """
         server = self.check(peer)
         process = self._processes.get(server)
@@ -67,35 +68,36 @@ class AcceptedMembers:
         process.heard_ns = self._clock.monotonic_ns()
 
     def check(self, peer: Peer) -> int:
-        """The server id of a member on the other side; TideError when there is none."""
+        """Return the peer's server id. Raises TideError if the peer cannot be a member."""
         remote = peer.remote
         if remote.role != METASERVER or remote.server <= 0:
             raise TideError(
-                Code.WRONG_ROLE, f"{peer.name} is no metaserver: it cannot be a member of the group"
+                Code.WRONG_ROLE,
+                f"{peer.name} is not a metaserver: it cannot be a member of the group",
             )
         if remote.cluster != self._identity.cluster:
             raise TideError(
                 Code.WRONG_CLUSTER,
-                f"{peer.name} does not say that it belongs to {self._identity.cluster!r}",
+                f"{peer.name} does not identify itself as a server of {self._identity.cluster!r}",
             )
         if remote.server == self._identity.server:
             raise TideError(
                 Code.INVALID,
                 f"two members have the same id, {_name(remote.server)}: this one and {peer.name}."
-                " Stop the one whose folder is the copy; a new member gets an id of its own",
+                " Stop the one whose directory is the copy; a new member gets an id of its own",
             )
         return remote.server
 
     def sender(self, peer: Peer) -> int:
-        """The member that sent something on this connection. INVALID when it has not greeted."""
+        """The id of the member on this connection. Raises INVALID if it has not greeted."""
         process = self._processes.get(peer.remote.server)
         if process is None or peer not in process.peers:
-            raise TideError(Code.INVALID, f"{peer.name} speaks before it has greeted")
+            raise TideError(Code.INVALID, f"{peer.name} sent a message before its greeting")
         process.heard_ns = self._clock.monotonic_ns()
         return peer.remote.server
 
     def peer(self, server: int) -> Peer | None:
-        """An open connection that this member made, if there is one."""
+        """An open connection that ``server`` has opened to this member, if any."""
         process = self._processes.get(server)
         open_peers = process.open_peers() if process else []
         return open_peers[-1] if open_peers else None
@@ -113,16 +115,16 @@ class AcceptedMembers:
         if self._addresses.was_removed(server):
             raise TideError(
                 Code.FOREIGN_FOLDER,
-                f"metaserver {_name(server)} was removed from the group and must not come back: end"
-                " it; to use its machine again, format a new folder, which gets a new id",
+                f"metaserver {_name(server)} was removed from the group and must not return: stop"
+                " it; to use its machine again, format a new data directory, which gets a new id",
             )
 
     def _check_alone(self, other: _MemberProcess | None, peer: Peer) -> None:
-        """Only one process of an id may speak.
+        """Ensure that only one process uses an id.
 
-        A machine that lost its power closes no connection, so an open one proves nothing. BUSY
-        until the other process has been silent for long enough; INVALID when it is heard of
-        meanwhile.
+        A machine that lost power closes no connection, so an open connection proves nothing. Raises
+        BUSY until the other process has been silent for long enough, and INVALID if it sends a
+        message meanwhile.
         """
         open_peers = other.open_peers() if other else []
         now_ns = self._clock.monotonic_ns()
@@ -139,9 +141,9 @@ class AcceptedMembers:
         other.duplicate, other.duplicate_ns = peer.name, now_ns
         raise TideError(
             Code.INVALID,
-            f"two processes say that they are metaserver {name}: {open_peers[-1].name} and"
-            f" {peer.name}. Stop the one whose folder is the copy; a new member gets an id of its"
-            " own",
+            f"two processes claim to be metaserver {name}: {open_peers[-1].name} and"
+            f" {peer.name}. Stop the one whose directory is the copy; a new member gets an id of"
+            " its own",
         )
 
 

@@ -12,9 +12,9 @@ _UNIX = "unix:"
 class MemberAddresses:
     """The addresses of the other members, as one member knows them.
 
-    ``configured`` comes from the file of the member ``server`` on the machine ``host``. Its
-    addresses are tried first. It also says who belongs to the group, until there is a configuration
-    in the log.
+    ``configured`` comes from the configuration file of the member ``server`` on the machine
+    ``host``. Those addresses are tried first. They also define the group until the log contains a
+    configuration.
     """
 
     def __init__(self, server: int, host: str, configured: Sequence[ServerPlace]) -> None:
@@ -25,10 +25,11 @@ class MemberAddresses:
         self._removed: frozenset[int] = frozenset()
         self._learned: Configuration | None = None
         self.remembered = Remembered()
-        """What this machine has stored. It has the new addresses after all members have moved."""
+        """The addresses stored on this machine, which are current even after all members have
+        moved."""
 
     def learn(self, configuration: Configuration) -> bool:
-        """This configuration is in force; whether it is a new one."""
+        """Adopt the configuration in force. Return whether it has changed."""
         if configuration is self._learned or configuration == self._learned:
             return False
         self._learned = configuration
@@ -37,7 +38,7 @@ class MemberAddresses:
         return True
 
     def others(self) -> list[int]:
-        """The other members that can be reached from here, in a fixed order."""
+        """The other members that have an address usable from this machine, sorted by id."""
         known = self._logged or self._configured
         return [
             server
@@ -63,5 +64,5 @@ class MemberAddresses:
         )
 
     def was_removed(self, server: int) -> bool:
-        """Whether it was a member once, and must never be one again."""
+        """Whether the server was removed from the group, and so must never rejoin."""
         return server in self._removed

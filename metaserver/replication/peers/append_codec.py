@@ -1,6 +1,6 @@
-"""Encodes and decodes Appends: on the wire their records are in the payload. Pure.
+"""Encodes and decodes Appends, whose records travel in the payload. Pure.
 
-Only the form is checked here; consensus decides about the content.
+Only the format is checked; the Raft core validates the content.
 """
 
 from collections.abc import Sequence
@@ -16,14 +16,14 @@ _KINDS = {int(kind): kind for kind in Kind}
 
 
 def append_on_wire(message: Append, records: Sequence[Record]) -> tuple[Append, bytes]:
-    """The notice and its payload: one buffer, which is cheaper to send than many small bodies."""
+    """The message and its payload. One buffer is cheaper to send than many small bodies."""
     outlines = [(record.term, int(record.kind), len(record.body)) for record in records]
     bodies = b"".join(record.body for record in records)
     return msgspec.structs.replace(message, count=len(records), records=outlines), bodies
 
 
 def append_from_wire(message: Append, payload: Buffer) -> tuple[Append, list[Record]]:
-    """The message as it is inside a member, and its records. MALFORMED says what is wrong."""
+    """The message in its internal form, and its records. Raises MALFORMED with the reason."""
     outlines = message.records
     if message.count != len(outlines):
         raise _malformed(f"announces {message.count} records and describes {len(outlines)}")
@@ -37,7 +37,7 @@ def append_from_wire(message: Append, payload: Buffer) -> tuple[Append, list[Rec
             raise _malformed(f"has a record of {length} bytes")
     length = sum(length for _, _, length in outlines)
     if length != len(payload):
-        raise _malformed(f"describes records of {length} bytes and brings {len(payload)}")
+        raise _malformed(f"describes records of {length} bytes but carries {len(payload)}")
     bodies = memoryview(payload)
     records: list[Record] = []
     start = 0

@@ -1,9 +1,9 @@
-"""A snapshot that is being received: the part that is here, also after a crash.
+"""Stores a partly received snapshot, so that its transfer can resume after a crash.
 
-``incoming/`` holds the offer (written once, synced, before the first byte), the bytes so far, and a
-list with length and checksum of each piece. After a crash the pieces are read until one does not
-match: so only what was sent is used, in whatever order the writes have reached the disk. When all
-is there the directory becomes a checkpoint.
+``incoming/`` holds the offer (written once and synced before any data), the data so far, and a list
+with the length and checksum of each piece. After a crash the pieces are read up to the first
+mismatch, so only data that was sent is used, in whatever order the writes reached the disk. When
+the snapshot is complete, the directory becomes a checkpoint.
 """
 
 import struct
@@ -20,7 +20,7 @@ from ....fs.ports.disk import Disk, File
 
 DIRECTORY = "incoming"
 _OFFER = f"{DIRECTORY}/offer"
-_STATE = f"{DIRECTORY}/state"  # as in a checkpoint: this directory becomes one
+_STATE = f"{DIRECTORY}/state"  # the same name as in a checkpoint, which this directory becomes
 _PIECES = f"{DIRECTORY}/pieces"
 _CHECKSUM_BYTES = 8
 _PIECE = struct.Struct("<QQ")  # length and xxh3-64
@@ -28,19 +28,19 @@ _READ_BYTES = 4 * MIB
 
 
 class IncomingSnapshot(msgspec.Struct, eq=False):
-    """The first ``offset`` bytes of what ``offer`` announced."""
+    """The first ``offset`` bytes of the snapshot that ``offer`` announced."""
 
     offer: OfferSnapshot
     offset: int
     unsynced_bytes: int
-    _pieces: int  # so many are in the list
+    _pieces: int  # the number of pieces in the list
     _state_file: File
     _list_file: File
     _syncing: trio.Lock = msgspec.field(default_factory=trio.Lock)
 
     @classmethod
     async def begin(cls, disk: Disk, offer: OfferSnapshot) -> "IncomingSnapshot":
-        """Begin to receive. There must be no directory of another snapshot."""
+        """Create the files for a new snapshot. The directory must not exist."""
         assert not disk.exists(DIRECTORY)
         disk.make_directory(DIRECTORY)
         state, pieces = disk.open(_STATE, create=True), disk.open(_PIECES, create=True)
@@ -56,9 +56,9 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
         return cls(offer, 0, 0, 0, state, pieces)
 
     def take(self, piece: SnapshotPiece, payload: Buffer) -> None:
-        """Add the next piece. One that is not the next is ignored.
+        """Append the next piece. A piece at any other offset is ignored.
 
-        BAD_CHECKSUM when it is not what was sent, MALFORMED when it cannot be a piece.
+        Raises BAD_CHECKSUM if the data is corrupt, and MALFORMED if its length is impossible.
         """
         if piece.offset != self.offset:
             return
@@ -80,14 +80,14 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
         self.unsynced_bytes += length
 
     async def sync(self) -> None:
-        """What is here is on stable storage when this returns."""
+        """Make the received data durable."""
         async with self._syncing:
             self.unsynced_bytes = 0
             await self._state_file.sync()
             await self._list_file.sync()
 
     async def is_whole(self) -> bool:
-        """Whether all of it is here, as it was announced; reads it."""
+        """Read the data, and return whether its length and checksum match the offer."""
         digest = xxhash.xxh3_64()
         offset = 0
         while piece := await self._state_file.read(offset, _READ_BYTES):
@@ -96,13 +96,13 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
         return (offset, digest.intdigest()) == (self.offer.length, self.offer.checksum)
 
     def close(self) -> None:
-        """Give the files back."""
+        """Close the files."""
         self._state_file.close()
         self._list_file.close()
 
 
 async def unfinished(disk: Disk) -> IncomingSnapshot | None:
-    """What this member has received before a restart, as far as it is good."""
+    """The valid prefix of a snapshot that was being received before a restart, if any."""
     offer = await _read_offer(disk)
     if offer is None or not (disk.exists(_STATE) and disk.exists(_PIECES)):
         return None
@@ -137,13 +137,13 @@ async def _read_offer(disk: Disk) -> OfferSnapshot | None:
 
 
 async def discard(disk: Disk) -> None:
-    """Remove whatever is here."""
+    """Remove the partly received snapshot, if any."""
     if disk.exists(DIRECTORY):
         await disk.remove_large(DIRECTORY)
         await disk.sync_directory("")
 
 
 def forget_pieces(disk: Disk, directory: str) -> None:
-    """Remove what a checkpoint in ``directory`` does not need."""
+    """Remove the offer and the piece list, which the checkpoint in ``directory`` does not need."""
     for path in (_OFFER, _PIECES):
         disk.remove(directory + path.removeprefix(DIRECTORY))

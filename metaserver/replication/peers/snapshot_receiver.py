@@ -1,7 +1,7 @@
-"""Snapshots for members that have fallen behind the log (Raft section 7): the receiver.
+"""Receives a snapshot when this member has fallen behind the leader's log (Raft section 7).
 
-What was received is in ``incoming/``: see ``snapshot_file.py``. When it is complete it becomes a
-checkpoint of this member, which the driver installs in place of state and log.
+The received data is stored in ``incoming/``: see ``snapshot_file.py``. A complete snapshot becomes
+a checkpoint of this member, which the driver installs in place of the state and the log.
 """
 
 import logging
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class CoreView(Protocol):
-    """What the receiver reads of consensus: a part of ``Core``."""
+    """The part of ``Core`` that the receiver reads."""
 
     @property
     def leader(self) -> int: ...
@@ -32,7 +32,7 @@ class CoreView(Protocol):
 
 
 class Installer(Protocol):
-    """What the receiver needs of the driver."""
+    """The part of the driver that the receiver uses."""
 
     @property
     def core(self) -> CoreView: ...
@@ -41,7 +41,7 @@ class Installer(Protocol):
 
 
 class SnapshotReceiver:
-    """That of one member. ``handle`` answers OfferSnapshot and SnapshotPiece."""
+    """The snapshot receiver of one member. ``handle`` answers OfferSnapshot and SnapshotPiece."""
 
     def __init__(self, disk: Disk, checkpoints: Checkpoints, driver: Installer) -> None:
         self._disk = disk
@@ -50,14 +50,14 @@ class SnapshotReceiver:
         self._snapshot: IncomingSnapshot | None = None
         self._sender: Peer | None = None
         self._busy = False
-        """An offer or a complete snapshot is being checked: no other offer and no piece is
-        accepted."""
+        """Whether an offer or a complete snapshot is being checked. Offers and pieces are refused
+        meanwhile."""
         self._syncs = 0
-        """Syncs under way. Pieces are accepted meanwhile, but no offer, which might close the
-        files."""
+        """The number of syncs in progress. Pieces are accepted meanwhile, but not offers, which
+        might close the files."""
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
-        """For the RPC shell."""
+        """The handler for the RPC shell."""
         if isinstance(incoming.request, OfferSnapshot):
             self._check_sender(incoming.peer)
             self._begin_work()
@@ -66,7 +66,7 @@ class SnapshotReceiver:
         return self._take(incoming.request, incoming)
 
     async def tidy(self) -> None:
-        """Remove the rest of a snapshot that is not needed any more. Once, at the start."""
+        """Remove a partly received snapshot if it is obsolete. Call this once, at startup."""
         found = await unfinished(self._disk)
         if found is None or found.offer.index <= self._driver.core.commit_index:
             await self._discard(found)
@@ -74,7 +74,7 @@ class SnapshotReceiver:
             self._snapshot = found
 
     def close(self) -> None:
-        """At the end. What was received stays for the next start."""
+        """Close the files at shutdown. The received data is preserved for the next start."""
         if self._snapshot is not None:
             self._snapshot.close()
 
@@ -82,7 +82,9 @@ class SnapshotReceiver:
 
     def _check_sender(self, peer: Peer) -> None:
         if peer.remote.role != METASERVER:
-            raise TideError(Code.WRONG_ROLE, f"{peer.name} is no metaserver: it has no snapshots")
+            raise TideError(
+                Code.WRONG_ROLE, f"{peer.name} is not a metaserver: it cannot offer snapshots"
+            )
         leader = self._driver.core.leader
         if peer.remote.server != leader:
             name = server_name(ServerId(leader)) if leader else "nobody"
@@ -119,7 +121,7 @@ class SnapshotReceiver:
             self._snapshot = await IncomingSnapshot.begin(self._disk, offer)
         self._sender = incoming.peer
         log.info(
-            "%s sends a snapshot of %d: %d of %d MiB are here",
+            "%s sends a snapshot of %d: %d of %d MiB are received",
             incoming.peer.name,
             offer.index,
             self._snapshot.offset // MIB,
@@ -131,13 +133,13 @@ class SnapshotReceiver:
             incoming.reply(SnapshotWanted(offset=self._snapshot.offset))
 
     def _check_space(self, offer: OfferSnapshot) -> None:
-        """There must be room for the snapshot, and for the working copy that is made of it."""
+        """Raise NO_SPACE unless both the snapshot and the working copy made from it fit."""
         free_bytes, needed_bytes = self._disk.space().free_bytes, 2 * offer.length
         if needed_bytes > free_bytes:
             raise TideError(
                 Code.NO_SPACE,
                 f"a snapshot of {offer.length // MIB} MiB needs twice that on the disk, which has"
-                f" {free_bytes // MIB} MiB left: make room on it",
+                f" {free_bytes // MIB} MiB left: free space on it",
             )
 
     async def _discard(self, snapshot: IncomingSnapshot | None) -> None:
@@ -157,7 +159,7 @@ class SnapshotReceiver:
         if piece.index != snapshot.offer.index:
             raise TideError(
                 Code.INVALID,
-                f"a piece of the snapshot of {piece.index}, and that of {snapshot.offer.index} was"
+                f"a piece of the snapshot of {piece.index}, but that of {snapshot.offer.index} was"
                 " offered",
             )
         snapshot.take(piece, incoming.payload)
@@ -178,8 +180,8 @@ class SnapshotReceiver:
         incoming.reply(SnapshotWanted(offset=snapshot.offset))
 
     async def _put_on_disk(self, snapshot: IncomingSnapshot) -> None:
-        """Sync all that was received. After a failure it is discarded, for no later sync would
-        repair it or report the failure: see ``File.sync``."""
+        """Sync the received data. After a failure the data is discarded, because a later sync would
+        neither repair it nor report the failure: see ``File.sync``."""
         try:
             await snapshot.sync()
         except TideError:
@@ -189,12 +191,12 @@ class SnapshotReceiver:
     # --- complete snapshots ------------------------------------------------------------------
 
     async def _finish(self, snapshot: IncomingSnapshot, incoming: Incoming) -> None:
-        """All was received: verify it, make it a checkpoint, install it, and answer."""
+        """Verify a complete snapshot, turn it into a checkpoint, install it, and reply."""
         offer = snapshot.offer
         if not await snapshot.is_whole():
             log.warning(
-                "the snapshot of %d that %s has sent does not match its checksum: it is thrown away"
-                " and begun anew",
+                "the snapshot of %d that %s has sent does not match its checksum: it is discarded,"
+                " and the transfer restarts",
                 offer.index,
                 incoming.peer.name,
             )
@@ -218,8 +220,8 @@ class SnapshotReceiver:
         incoming.reply(SnapshotWanted(offset=offer.length))
 
     async def _install_adopted(self, offer: OfferSnapshot) -> bool:
-        """Install a snapshot that was received before and could not be installed; whether that is
-        done."""
+        """Install a snapshot that was received earlier but could not be installed. Return whether
+        that succeeded."""
         wanted = (offer.index, offer.term, offer.length, offer.checksum)
         for checkpoint in await self._checkpoints.found():
             manifest = checkpoint.manifest

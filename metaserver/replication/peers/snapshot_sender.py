@@ -1,8 +1,8 @@
-"""Snapshots for members that have fallen behind the log (Raft section 7): the sender.
+"""Sends snapshots to members that have fallen behind the log (Raft section 7).
 
-The leader sends a checkpoint as it is on the disk, in pieces, a few of them in flight. The receiver
-says where to continue, so a broken connection costs no more than these. The file stays open
-meanwhile, so a newer checkpoint may replace it.
+The leader sends a checkpoint file unchanged, in pieces, with a few pieces in flight. The receiver
+reports where to continue, so a broken connection loses only those pieces. The file stays open
+during the transfer, so a newer checkpoint may replace it.
 """
 
 from __future__ import annotations
@@ -36,31 +36,31 @@ from ...raft.contract import Progress
 from ...storage.checkpoint import Checkpoint, Checkpoints, Manifest
 
 _EXPECTED = (Code.BUSY, Code.TIMED_OUT, Code.NOT_LEADER)
-"""Refusals that are not logged. The snapshot is being installed, which takes time (the transport
-logs members that do not answer at all); or the member does not know yet that this one leads."""
+"""Errors that are not logged. Either the snapshot is being installed, which takes time (the
+transport logs unreachable members), or the receiver does not know yet that this member leads."""
 
 log = logging.getLogger(__name__)
 
 
 class Connector(Protocol):
-    """How to connect to another member: ``Transport.reach``."""
+    """Opens a connection to another member, as ``Transport.reach`` does."""
 
     async def reach(self, server: int) -> Peer: ...
 
 
 class _Copy(msgspec.Struct, eq=False):
-    """A good checkpoint whose file is open."""
+    """A verified checkpoint whose file is open."""
 
     manifest: Manifest
     file: File
-    begun: bool = False  # something of it was sent since it was last known to be there
+    begun: bool = False  # data was sent since the receiver last had the whole snapshot
 
 
 class SnapshotSender:
-    """Sends snapshots to members that need one. Only a leader knows of such.
+    """Sends snapshots to the members that need one, while this member leads.
 
-    ``progress`` is what the leader knows of the others (``Core.progress``), ``first_index`` where
-    its log begins.
+    ``progress`` returns the leader's view of the other members (``Core.progress``), and
+    ``first_index`` the start of its log.
     """
 
     def __init__(
@@ -77,19 +77,20 @@ class SnapshotSender:
         self._progress = progress
         self._first_index = first_index
         self._sending: dict[int, int] = {}
-        """The members that need one, and the index of the snapshot that is being sent (0: none)."""
+        """The members that need a snapshot, each with the index of the snapshot in transfer, or
+        0."""
         self._verified: dict[str, bool] = {}
-        """Folders of checkpoints that were verified, and whether they are good."""
+        """The result of verifying each checkpoint, by directory."""
         self._once = Once(log)
         self.sent_count = 0
-        """Snapshots that other members received completely, since the start."""
+        """The number of completed transfers since the process started."""
 
     def needed_from(self) -> int | None:
-        """From which record on the receivers of snapshots need the log; None: there are none."""
+        """The first log record that the receivers of snapshots need; None without transfers."""
         return min((index + 1 for index in self._sending.values() if index), default=None)
 
     async def run(self) -> None:
-        """For ever."""
+        """Start a transfer to each member that needs a snapshot, until cancelled."""
         async with trio.open_nursery() as transfers:
             while True:
                 for server in self._in_need():
@@ -102,7 +103,7 @@ class SnapshotSender:
         return [server for server, known in self._progress().items() if known.needs_snapshot]
 
     async def _supply(self, server: int) -> None:
-        """Try until the member does not need a snapshot any more."""
+        """Retry the transfer for as long as the member needs a snapshot."""
         name = server_name(ServerId(server))
         backoff = Backoff(
             self._ports.randomness, first_ms=SNAPSHOT_LOOK_MS, max_ms=SNAPSHOT_RETRY_MAX_MS
@@ -126,12 +127,11 @@ class SnapshotSender:
             if copy is not None:
                 copy.file.close()
 
-    # --- which -------------------------------------------------------------------------------
+    # --- choosing a checkpoint ---------------------------------------------------------------
 
     async def _usable(self, copy: _Copy | None) -> _Copy:
-        """The same copy as before, so that the transfer continues, as long as the log reaches back
-        to it; otherwise the newest one. CORRUPT when there is none.
-        """
+        """Return ``copy`` while the log reaches back to it, so that the transfer can resume;
+        otherwise the newest good checkpoint. Raises CORRUPT if there is none."""
         if copy is not None:
             if copy.manifest.index + 1 >= self._first_index():
                 return copy
@@ -144,7 +144,7 @@ class SnapshotSender:
         raise TideError(
             Code.CORRUPT,
             f"the log begins at {self._first_index()} and no good checkpoint of this member reaches"
-            " it: the next one that is made will do",
+            " it: the next checkpoint will be sent",
         )
 
     async def _is_good(self, checkpoint: Checkpoint) -> bool:
@@ -160,16 +160,16 @@ class SnapshotSender:
                 log.error("the checkpoint in %s is not sent: %s", directory, error)
         return self._verified[directory]
 
-    # --- how ---------------------------------------------------------------------------------
+    # --- the transfer ------------------------------------------------------------------------
 
     async def _transfer(self, server: int, copy: _Copy) -> None:
-        """Send all that is missing, on a separate connection: no heartbeat waits behind it."""
+        """Send the missing data on a separate connection, so that it delays no heartbeat."""
         peer = await self._transport.reach(server)
         self._sending[server] = copy.manifest.index
         try:
             await self._send_rest(peer, copy)
         finally:
-            self._sending[server] = 0  # the log is not kept for a member that may be away for long
+            self._sending[server] = 0  # do not retain the log for a member that may stay down
             peer.close("the snapshot transfer is over")
 
     async def _send_rest(self, peer: Peer, copy: _Copy) -> None:
@@ -184,7 +184,7 @@ class SnapshotSender:
         if offset < manifest.length:
             copy.begun = True
             log.info(
-                "the snapshot of %d goes to %s: %d of %d MiB are to be sent",
+                "sending the snapshot of %d to %s: %d of %d MiB remain",
                 manifest.index,
                 peer.name,
                 (manifest.length - offset) // MIB,
@@ -196,7 +196,8 @@ class SnapshotSender:
         copy.begun = False
 
     async def _send_some(self, peer: Peer, copy: _Copy, start: int) -> int:
-        """Send a few pieces from ``start`` on; where to continue. BAD_CHECKSUM: nowhere beyond."""
+        """Send a few pieces from ``start``, and return the offset at which to continue. Raises
+        BAD_CHECKSUM if the receiver made no progress."""
         stop = min(start + SNAPSHOT_PIECES_IN_FLIGHT * SNAPSHOT_PIECE_BYTES, copy.manifest.length)
         offsets = range(start, stop, SNAPSHOT_PIECE_BYTES)
         outcomes: dict[int, SnapshotWanted | TideError] = {}
@@ -223,17 +224,18 @@ class SnapshotSender:
         if wanted <= start:
             raise TideError(
                 Code.BAD_CHECKSUM,
-                f"{peer.name} has got the bytes from {start} on, and wants those from {wanted} on",
+                f"{peer.name} was sent the data at offset {start}, but requests offset {wanted}",
             )
         return wanted
 
 
 def _continue_at(outcomes: Sequence[SnapshotWanted | TideError], start: int) -> int:
-    """What the receiver wants next, by its answers to pieces, which it has taken in their order."""
+    """The offset that the receiver expects next, from its replies to the pieces, which it processed
+    in order."""
     for outcome in outcomes:
         if isinstance(outcome, TideError):
             if outcome.code is Code.BAD_CHECKSUM:
-                continue  # the answers to the pieces behind it say where it is
+                continue  # the replies to the later pieces contain the offset
             raise outcome
     last = outcomes[-1]
     return start if isinstance(last, TideError) else last.offset

@@ -1,9 +1,9 @@
-"""The connections to the other members of the group, and the messages of consensus on them.
+"""Maintains the connections to the other members, and carries Raft messages on them.
 
-Each member opens a connection to each other member and sends on that. Only while it has none it
-sends on one that the other has opened: so a member that joins can answer before it knows any
-address. The messages are notices, which may be lost. What cannot be sent at once is dropped, and
-consensus repeats what still matters.
+Each member opens a connection to every other member and sends on it. Without such a connection it
+sends on one that the other member has opened, so a joining member can reply before it knows any
+address. The messages are notifications, which may be lost: a message that cannot be sent
+immediately is dropped, and Raft retransmits what is still needed.
 """
 
 import logging
@@ -49,7 +49,7 @@ log = logging.getLogger(__name__)
 
 
 class _Link(msgspec.Struct, eq=False):
-    """A connection that this member opens. ``peer`` is None until the other one has accepted it."""
+    """An outgoing connection. ``peer`` is None until the other member has accepted it."""
 
     server: int
     scope: trio.CancelScope
@@ -67,7 +67,7 @@ class Transport:
         deliver: Callable[[Envelope], None],
         nursery: trio.Nursery,
     ) -> None:
-        """``deliver`` gets what other members say on the connections that this one opened."""
+        """``deliver`` receives the messages that arrive on outgoing connections."""
         self._ports = ports
         self._identity = identity
         self._addresses = addresses
@@ -79,22 +79,22 @@ class Transport:
         self._once = Once(log)
         self._deliver = deliver
         self.on_fenced: Callable[[str], None] = lambda cause: None
-        """Called when a member reports that a recovery has replaced the group of this one."""
+        """Called when a peer reports that a recovery has replaced this member's group."""
         self._follow_addresses()
 
     def learn(self, configuration: Configuration) -> None:
-        """This configuration is in force. That costs nothing when it is the same as before."""
+        """Adopt the configuration in force. The call is cheap if it is unchanged."""
         if self._addresses.learn(configuration):
             self._follow_addresses()
 
     def connected(self) -> list[int]:
-        """The members that this one has a connection of its own to."""
+        """The members to which this member has an outgoing connection."""
         return [link.server for link in self._links.values() if link.peer is not None]
 
     # --- sending -----------------------------------------------------------------------------
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
-        """Send all of them, as far as the network takes them now; the rest is dropped."""
+        """Send the messages that the network accepts now, and drop the rest."""
         by_receiver: dict[int, list[Envelope]] = {}
         for envelope in envelopes:
             by_receiver.setdefault(envelope.receiver, []).append(envelope)
@@ -118,7 +118,7 @@ class Transport:
                 self._once.warn(f"{peer.name} {error.code.name}", "%s: %s", peer.name, error)
 
     def peer(self, server: int) -> Peer | None:
-        """An open connection to a member, whichever of the two has opened it."""
+        """An open connection to a member, outgoing or incoming."""
         link = self._links.get(server)
         if link is not None and link.peer is not None:
             return link.peer
@@ -144,9 +144,9 @@ class Transport:
         incoming.reply(ClusterVersion(NEWEST))
 
     def received(self, incoming: Incoming) -> Envelope:
-        """A message from another member, for ``Driver.deliver``.
+        """Decode a message from another member, for ``Driver.deliver``.
 
-        TideError, in words: the sender is no member that was accepted, or the message is malformed.
+        Raises TideError if the sender is not an accepted member or the message is malformed.
         """
         sender = self._accepted.sender(incoming.peer)
         return self._envelope(sender, incoming)
@@ -161,7 +161,8 @@ class Transport:
         return Envelope(sender, self._identity.server, message, records)
 
     def _received_on_link(self, incoming: Incoming) -> None:
-        """On a connection that this member opened: from one that has not opened any to this one."""
+        """Handle a message on an outgoing connection, from a member without a connection of its
+        own."""
         if isinstance(incoming.request, GetClusterVersion):
             return self.tell_version(incoming)
         if not incoming.is_notice:
@@ -214,14 +215,13 @@ class Transport:
             peer.close("this side reconnects")
 
     async def reach(self, server: int, handler: Handler = no_requests) -> Peer:
-        """A new connection to a member, by the first of its addresses where it answers.
+        """Open a connection to a member, at the first of its addresses where it answers.
 
-        Otherwise the last refusal is raised, or DISCONNECTED for the last address if there was
-        none.
+        If all fail, raises the last refusal, or DISCONNECTED for the last address if none refused.
         """
         last = TideError(
             Code.DISCONNECTED,
-            f"no address of metaserver {server_name(ServerId(server))} is known that is good here",
+            f"no address of metaserver {server_name(ServerId(server))} is usable from this machine",
         )
         for address in self._addresses.addresses(server):
             try:
@@ -237,7 +237,7 @@ class Transport:
         raise last
 
     async def connect_to(self, address: str, handler: Handler = no_requests) -> Peer:
-        """A new connection to whichever metaserver of the cluster has this address."""
+        """Open a connection to whichever metaserver of the cluster has this address."""
         with trio.move_on_after(MEMBER_CONNECT_TIMEOUT_MS / 1000):
             return await connect(
                 self._ports,
@@ -256,8 +256,8 @@ class Transport:
         if peer.remote.server == self._identity.server:
             return TideError(
                 Code.INVALID,
-                f"{found}, with the id of this very member: the address is this one's own, or two"
-                " members have the same id. Correct the addresses, or stop the one whose folder is"
-                " the copy",
+                f"{found}, with this member's id: the address is this member's own, or two"
+                " members have the same id. Correct the addresses, or stop the one whose directory"
+                " is the copy",
             )
         return TideError(Code.INVALID, f"{found}: correct the addresses of the members")

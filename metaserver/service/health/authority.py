@@ -12,7 +12,7 @@ from ..leader import Leader
 
 COMMAND = "`tidefs access replace-authority SOURCE`"
 REFUSAL_SHOWN_S = 2 * RENEW_WAIT_MS / 1000
-"""A process that runs repeats its request within this time."""
+"""A running process repeats its request within this time."""
 
 
 def check_authority(leader: Leader) -> Iterator[Alert]:
@@ -22,7 +22,7 @@ def check_authority(leader: Leader) -> Iterator[Alert]:
 
 
 def _replacement(leader: Leader) -> Iterator[Alert]:
-    """A replacement is advisable, is incomplete, or was missed by machines."""
+    """Report a replacement that is advisable, is incomplete, or was missed by machines."""
     rotation = leader.state.tables.key_records.rotation()
     is_steady = rotation.phase is Phase.STEADY
     if is_steady and rotation.exposed_to:
@@ -55,10 +55,11 @@ def _replacement(leader: Leader) -> Iterator[Alert]:
 
 
 def _refused_keys(leader: Leader) -> Iterator[Alert]:
-    """A server or a machine has asked for a renewal with a key that is not recorded.
+    """Report a server or machine that has requested a renewal with an unrecorded key.
 
-    Anybody can send such a request, so only a key that the present authority has certified is a
-    warning. The code for ``readmit`` is not shown, because it may be that of an impostor."""
+    Such a request needs no authentication, so only a key that the current authority has certified
+    causes a warning. The code for ``readmit`` is not shown, because it may be that of an impostor.
+    """
     since_s = trio.current_time() - REFUSAL_SHOWN_S
     recent = {
         name: key for name, (key, at_s) in leader.driver.refused_keys.items() if at_s > since_s

@@ -41,7 +41,7 @@ CHECKS: tuple[Check, ...] = (
 
 
 def _names_only(check: Check) -> Check:
-    """The check with one finding for each name and severity, and without its causes."""
+    """Wrap a check so that it yields one finding for each name and severity, without the causes."""
 
     def reduced(leader: Leader) -> Iterator[Alert]:
         for name, severity in dict.fromkeys((one.name, one.severity) for one in check(leader)):
@@ -66,8 +66,8 @@ FOR_LIMITED: dict[Check, Check] = {
     recovery.recovery_hold: recovery.recovery_hold,
     recovery.former_members: _names_only(recovery.former_members),
 }
-"""What a machine with limited access sees of each check. It sees nothing of a check that is absent:
-even the name of a finding about the authority would tell it that a retired key is still valid."""
+"""The form of each check for a machine with limited access. Checks that are not listed are hidden:
+even the name of a finding about the authority would reveal that a retired key is still valid."""
 
 
 def alerts(leader: Leader, *, limited: bool = False) -> list[Alert]:

@@ -12,7 +12,7 @@ from ..leader import Leader
 from ..server_list import group_of, server_title
 
 _SECOND_NS = 10**9
-_START = "start it; if it is gone permanently, run `tidefs chunkserver remove`"
+_START = "start it; if it is lost permanently, run `tidefs chunkserver remove`"
 
 
 def check(leader: Leader) -> Iterator[Alert]:
@@ -24,7 +24,7 @@ def check(leader: Leader) -> Iterator[Alert]:
         yield Alert(
             "DRAIN_BLOCKED",
             WARNING,
-            f"chunkservers that are to be emptied cannot be: {why}",
+            f"chunkservers cannot be drained: {why}",
             "remove that obstacle, or run `tidefs chunkserver drain --undo`",
         )
 
@@ -33,7 +33,7 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
     """By id, a sentence about each chunkserver that is down."""
     servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
     found = {
-        one.server: f"{server_title(CHUNKSERVER, one.server, one.place.host)} is down since"
+        one.server: f"{server_title(CHUNKSERVER, one.server, one.place.host)} is down for"
         f" {(now_ns - one.down_since_ns) // _SECOND_NS} s"
         for one in servers.all()
         if not one.connected
@@ -41,7 +41,7 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
     for record in leader.state.servers():
         if record.role == CHUNKSERVER and servers.get(record.server) is None:
             found[record.server] = (
-                f"{server_title(CHUNKSERVER, record.server, record.host)} has not been heard of"
+                f"{server_title(CHUNKSERVER, record.server, record.host)} has not registered"
                 " since this metaserver began to lead"
                 f" {(now_ns - leader.began_ns) // _SECOND_NS} s ago"
             )
@@ -60,7 +60,7 @@ def _availability(leader: Leader) -> Iterator[Alert]:
         yield Alert(
             "TOO_FEW_CHUNKSERVERS",
             WARNING,
-            f"{up} chunkservers are up, {wanted} copies are wanted",
+            f"{up} chunkservers are up, {wanted} replicas are wanted",
             "start or add chunkservers, or lower the replica count",
         )
 
@@ -80,7 +80,7 @@ def _duplicates(leader: Leader) -> Iterator[Alert]:
 
 def _clocks(leader: Leader) -> Iterator[Alert]:
     if group_of(leader).clocks_disagree:
-        return  # there is no reference
+        return  # there is no reference time
     for server in leader.chunks.servers.up():
         if abs(server.clock_error_ns) > OFF_NS:
             name = server_title(CHUNKSERVER, server.server, server.place.host)

@@ -9,12 +9,12 @@ from ..leader import Leader
 from ..server_list import server_title
 
 INCIDENTS_TOLD = 20
-"""In the status. One more alert has the number of the others."""
+"""The most incidents that the status lists. One more alert gives the number of the others."""
 
 
 def check(leader: Leader) -> Iterator[Alert]:
     """The findings about bad blocks."""
-    # A chunk that cannot be repaired is read again and again, and its damage met each time.
+    # A chunk that cannot be repaired is read repeatedly, and its damage is reported each time.
     incidents = leader.incidents.recent(leader.clock.now_ns())
     recent = list({(one.server, one.handle, one.offset): one for one in incidents}.values())
     causes = [_cause(leader, incident) for incident in recent[:INCIDENTS_TOLD]]
@@ -32,4 +32,4 @@ def _cause(leader: Leader, incident: Incident) -> str:
         " is unreadable or does not match its checksum"
     )
     still = server is not None and incident.handle in server.damaged
-    return f"{what}, and there is no good copy yet" if still else f"{what}; it has been replaced"
+    return f"{what}, and there is no good replica yet" if still else f"{what}; it has been replaced"

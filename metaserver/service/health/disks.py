@@ -10,7 +10,7 @@ from ...chunks.locations import Chunkserver
 from ..leader import Leader
 
 NEARLY_FULL_PARTS = 20
-"""A disk is nearly full with less free space than one part in this many."""
+"""A disk is nearly full when less than 1/NEARLY_FULL_PARTS of it is free."""
 
 
 def check(leader: Leader) -> Iterator[Alert]:
@@ -29,7 +29,7 @@ def _check(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
             "DISK_FAILED",
             WARNING,
             f"{subject} has failed ({disk.cause})",
-            f"repair or mount it and run `tidefs disk add {arguments}`, or give it up with"
+            f"repair or mount it and run `tidefs disk add {arguments}`, or abandon it with"
             f" `tidefs disk remove {arguments}`",
         )
     elif disk.state == DRAINING and disk.cause:

@@ -10,14 +10,15 @@ from ....fs.messages.recovery import RECOVERY_HOLD
 from ..leader import Leader
 
 BACKUP_MAX_AGE_MS = 7 * 86_400_000
-"""For a cluster that has had a backup, unless ``backup_max_age`` is configured."""
+"""The default of ``backup_max_age``, which applies once the cluster has had a backup."""
 FORMER_MEMBER_SHOWN_S = 600.0
-"""After it has stopped. The status on its own machine reports it until it rejoins."""
+"""How long a former member is reported after it has stopped. The status on its own machine reports
+it until it rejoins."""
 _CREATE = "run `tidefs backup create SOURCE FILE`, and keep the file on another machine"
 
 
 def backup_old(leader: Leader) -> Iterator[Alert]:
-    """The last backup is older than ``backup_max_age``."""
+    """Report a missing backup, or a last backup that is older than ``backup_max_age``."""
     last_ns, configured = (
         leader.state.tables.recoveries.last_backup_ns(),
         leader.config.backup_max_age,
@@ -32,7 +33,7 @@ def backup_old(leader: Leader) -> Iterator[Alert]:
 
 
 def recovery_hold(leader: Leader) -> Iterator[Alert]:
-    """The administrator has not accepted a recovery yet."""
+    """Report a recovery that the administrator has not accepted yet."""
     recovery = leader.state.tables.recoveries.last
     if recovery is not None and recovery.is_held:
         yield Alert(
@@ -46,7 +47,7 @@ def recovery_hold(leader: Leader) -> Iterator[Alert]:
 
 
 def former_members(leader: Leader) -> Iterator[Alert]:
-    """A member of a replaced group has come back."""
+    """Report the members of a replaced group that have come back."""
     recovery = leader.state.tables.recoveries.last
     hosts = {place.server: place.host for place in (recovery.fenced if recovery else ())}
     own = (one for one in leader.config.own_place.addresses if one.startswith("tcp:"))
@@ -55,7 +56,7 @@ def former_members(leader: Leader) -> Iterator[Alert]:
         host = f" on {hosts[server]}" if hosts.get(server) else ""
         name = f"metaserver {server_name(ServerId(server))}{host}, of a replaced group,"
         if not is_stopped:
-            cause = f"{name} runs, with a release that cannot be told to stop"
+            cause = f"{name} runs, with a release that cannot be stopped remotely"
             yield Alert("FORMER_MEMBER", WARNING, cause, "stop its process permanently")
         elif trio.current_time() - met_s < FORMER_MEMBER_SHOWN_S:
             remedy = (

@@ -27,7 +27,7 @@ def _missing(leader: Leader) -> Iterator[Alert]:
         yield Alert(
             "REPLICAS_MISSING",
             NOTICE if is_planned else WARNING,
-            f"{repairable} chunks have fewer copies than are wanted",
+            f"{repairable} chunks are under-replicated",
             ""
             if is_planned
             else "wait for re-replication, which needs enough running chunkservers with free space",
@@ -36,7 +36,7 @@ def _missing(leader: Leader) -> Iterator[Alert]:
         yield Alert(
             "CHUNKS_UNAVAILABLE",
             ERROR,
-            f"{missing.without_any} chunks have no copy on any server that is up",
+            f"{missing.without_any} chunks have no replica on any server that is up",
             _remedy_for_unavailable(leader),
         )
 
@@ -60,7 +60,7 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
         yield Alert(
             "CHUNKS_LOST",
             ERROR,
-            f"the bytes of {missing.lost} chunks are lost (files with inode"
+            f"the data of {missing.lost} chunks is lost (files with inode"
             f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
             f" happens when {when}",
             "write these files again, or delete them",
@@ -74,14 +74,14 @@ def _count(leader: Leader) -> Iterator[Alert]:
     if replicas >= possible:
         return
     cause = f"the cluster's replica count is {replicas}, although {machines} machines store data"
-    command = f"`tidefs cluster set SOURCE --copies {possible}`"
+    command = f"`tidefs cluster set SOURCE --replicas {possible}`"
     if is_replica_count_chosen(state.tables.kv):
         severity, cause, remedy = NOTICE, f"{cause}; an administrator chose that count", ""
     elif state.totals.version < CLUSTER_SETTINGS:
         severity, remedy = NOTICE, f"upgrade all metaservers, then run {command}"
     else:
         severity = WARNING if followers(state) else NOTICE
-        remedy = f"run {command}, or confirm the low count with `--copies {replicas}`"
+        remedy = f"run {command}, or confirm the low count with `--replicas {replicas}`"
     yield Alert("REPLICA_COUNT_LOW", severity, cause, remedy)
 
 

@@ -7,12 +7,12 @@ from ..leader import Leader
 
 
 def check(leader: Leader) -> Iterator[Alert]:
-    """The schedules that fail or wait."""
+    """Report the schedules that fail or are stalled."""
     return _alerts(leader, with_paths=True)
 
 
 def check_without_paths(leader: Leader) -> Iterator[Alert]:
-    """The number of these schedules."""
+    """Report only the number of schedules that fail or are stalled."""
     return _alerts(leader, with_paths=False)
 
 

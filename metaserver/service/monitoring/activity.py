@@ -29,9 +29,9 @@ from ..leader import Leader
 
 ROWS_MAX = 2_000
 CACHED_MAX = 10_000
-"""The volumes of this many inodes, and of as many chunks, are remembered."""
+"""The number of inodes, and of chunks, whose volume is cached."""
 REPORT_WAIT_S = 0.25
-"""A later report of a client appears in the next reply."""
+"""How long to wait for the clients' reports. A later report appears in the next reply."""
 SESSIONS_PER_SLICE = 100
 REPORTED_MAX = 1 << 48
 TOTAL_MAX = (1 << 63) - 1
@@ -44,7 +44,7 @@ _NOT_OPERATIONS = frozenset({meta.KeepAlive, meta.OpenSession, meta.ResumeSessio
 
 
 class _Sum:
-    """A ``Load`` that grows."""
+    """A mutable accumulator for a ``Load``."""
 
     __slots__ = ("latency_ns", "operations", "read_bytes", "written_bytes")
 
@@ -82,7 +82,7 @@ class Measurement:
         self._id = leader.ports.randomness.bytes(8)
         self._began_ns = self._asked_ns = self._now_ns()
         self._rows: dict[tuple[int, int], _Row] = {}
-        """By session and volume."""
+        """The rows, by session and volume."""
         self._volume_by_inode: OrderedDict[int, int] = OrderedDict()
         self._volume_by_handle: OrderedDict[int, int] = OrderedDict()
         self._awaited: set[int] = set()
@@ -92,7 +92,7 @@ class Measurement:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether nobody has asked for WATCH_MS."""
+        """Whether no report was requested for WATCH_MS."""
         return self._now_ns() - self._asked_ns > _WATCH_NS
 
     async def report(self) -> Activity:
@@ -117,7 +117,7 @@ class Measurement:
         return Activity(self._id, elapsed_us, rows, sorted(self._unreported)[:ROWS_MAX])
 
     def _forget_ended(self, live: set[int]) -> None:
-        """The rows of an ended session stay until every watcher has seen them."""
+        """Drop the rows of ended sessions, once every watcher has had time to see them."""
         self._unreported &= live
         for key, row in list(self._rows.items()):
             if key[0] in live or key[0] == OTHER_SESSIONS:
@@ -153,7 +153,7 @@ class Measurement:
             row.metadata.add(1, reply_bytes, written_bytes, latency_ns)
             reply_bytes = 0
         if type(outcome) is meta.Layout and outcome.chunks:
-            # The chunks of a temporary file are gone when the client reports their load.
+            # The chunks of a temporary file are deleted by the time the client reports their load.
             volume = self._volume_of_chunk(outcome.chunks[0].handle)
             for place in outcome.chunks[1:]:
                 _remember(self._volume_by_handle, place.handle, volume)
@@ -208,7 +208,7 @@ class Measurement:
 
 
 def _remember(volumes: OrderedDict[int, int], key: int, volume: int) -> None:
-    """Neither an inode nor a chunk ever changes its volume."""
+    """Cache a volume. Neither an inode nor a chunk ever changes its volume."""
     volumes[key] = volume
     if len(volumes) > CACHED_MAX:
         volumes.popitem(last=False)

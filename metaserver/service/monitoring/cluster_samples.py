@@ -20,12 +20,13 @@ from ..leader import Leader
 from ..server_list import all_servers
 
 QUOTAS_MAX = 1_000
-"""Further quotas have no time series. Those of the oldest volumes come first."""
+"""The most quotas that get time series. Those of the oldest volumes come first."""
 SAMPLES_PER_SLICE = 500
 
 
 async def cluster_samples(leader: Leader) -> list[Sample]:
-    """All of them. Other tasks run meanwhile, so no subject yields from a scan of the state."""
+    """Collect all cluster metrics. Other tasks run meanwhile, so no subject may yield samples from
+    within a scan of the state."""
     samples: list[Sample] = []
     for subject in (_health, _totals, _chunkservers, _disks, _maintenance, _volumes, _quotas):
         for sample in subject(leader):

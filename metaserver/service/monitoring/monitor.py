@@ -1,4 +1,5 @@
-"""The metrics of one metaserver, for HTTP and for ``GetSamples``, and ``GetActivity``."""
+"""Serves the metrics of one metaserver over HTTP, and answers ``GetSamples`` and
+``GetActivity``."""
 
 from contextlib import suppress
 
@@ -25,8 +26,8 @@ CONFIRM_TIMEOUT_S = 1
 
 
 class Monitor:
-    """Requests are measured from the start if the server has a metrics endpoint, and otherwise from
-    the first request for metrics or activity."""
+    """The monitoring of one member. Requests are measured from startup if the server has a metrics
+    endpoint, and otherwise from the first request for metrics or activity."""
 
     def __init__(
         self, config: MetaserverConfig, ports: Ports, driver: Driver, view: MemberView
@@ -42,7 +43,7 @@ class Monitor:
         self._measurement: Measurement | None = None
 
     def set_term(self, term: Term | None) -> None:
-        """This member leads that term from now on; None: it does not lead."""
+        """Set the term that this member leads; None if it does not lead."""
         self._term = term
         self._end_measurement()
 
@@ -54,7 +55,7 @@ class Monitor:
         return labelled(values, server=self._server) + await self._labelled_samples()
 
     async def answer_samples(self, incoming: Incoming) -> None:
-        """See ``GetSamples``."""
+        """Answer a ``GetSamples``."""
         self.requests.is_on = True
         incoming.reply(Done(), [pack(await self._labelled_samples())])
 
@@ -69,7 +70,8 @@ class Monitor:
         return labelled(own, server=self._server) + await self._cluster_samples()
 
     async def _cluster_samples(self) -> list[Sample]:
-        """None unless this member provably leads: a deposed leader would report stale values."""
+        """The cluster metrics, or an empty list unless this member provably leads: a deposed leader
+        would report stale values."""
         term = self._term
         if term is None:
             return []
@@ -85,7 +87,7 @@ class Monitor:
     # --- activity ----------------------------------------------------------------------------
 
     async def answer_activity(self, incoming: Incoming, term: Term) -> None:
-        """See ``GetActivity``."""
+        """Answer a ``GetActivity``."""
         if self._measurement is None or self._measurement.is_abandoned:
             self._measurement = Measurement(term.leader)
         self.requests.is_on, self.requests.observer = True, self._observe
