@@ -283,7 +283,7 @@ def test_running_servers_that_lost_their_address_are_reported(hosts, first, wait
     assert "ADDRESS_MISSING" in gamma.run("status DIR", check=False).stdout
     assert gamma.run("up DIR", check=False).returncode == 7
     refusal = alpha.run("maintenance start DIR alpha", check=False).stderr
-    assert "no majority" in refusal
+    assert "not a majority" in refusal
     assert "gamma:chunk-1 cannot be reached at its recorded address" in refusal
     gamma.run("cluster readdress DIR 10.77.0.103")
     wait_until(lambda: alpha.run("status DIR", check=False).returncode == 0)

@@ -36,10 +36,10 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
         (point / name).write_bytes(content)
     refused = chunkserver("drain", cluster.directory, "chunk-1", check=False)
     assert refused.returncode == Exit.WRONG
-    assert "chunk-1 cannot be emptied: 1 chunkservers that are up would be left" in refused.stderr
+    assert "chunk-1 cannot be drained: 1 chunkservers that are up would be left" in refused.stderr
     assert "chunk-3 stores" in chunkserver("add", cluster.directory, "--label", "rack=b").stdout
     refused = chunkserver("remove", cluster.directory, "chunk-1", check=False)
-    assert "chunk-1 has 3 chunks: empty it first" in refused.stderr
+    assert "chunk-1 has 3 chunks: drain it first" in refused.stderr
     assert "chunk-1: empty" in chunkserver("drain", cluster.directory, "chunk-1").stdout
     servers = listed(chunkserver, cluster)
     assert (servers["chunk-1"]["state"], servers["chunk-1"]["chunks"]) == ("empty", 0)

@@ -22,7 +22,7 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
 
     assert maintenance("start", "nowhere", check=False).returncode == Exit.USAGE
     assert maintenance("start", "chunk-1", "--for", "8d", check=False).returncode == Exit.USAGE
-    assert "no majority" in maintenance("start", leader["host"], check=False).stderr
+    assert "not a majority" in maintenance("start", leader["host"], check=False).stderr
     assert "leads now" in maintenance("start", leader["name"], "chunk-1").stderr
     listed = json.loads(maintenance("list", "--json").stdout)["maintenance"]
     assert [one["name"] for one in listed] == [leader["name"], "chunk-1"]

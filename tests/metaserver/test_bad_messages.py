@@ -158,7 +158,7 @@ async def test_records_that_contradict_what_is_committed(member, caplog):
 @pytest.mark.parametrize(
     ("records", "payload", "words"),
     [
-        ([(TERM, 1, 0), (TERM, 0, 90)], b"x" * 89, "records of 90 bytes and brings 89"),
+        ([(TERM, 1, 0), (TERM, 0, 90)], b"x" * 89, "records of 90 bytes but carries 89"),
         ([(TERM, 0, 90), (TERM, 0, -1)], b"x" * 89, "a record of -1 bytes"),
         ([(TERM, 7, 89)], b"x" * 89, "the unknown kind 7"),
     ],
@@ -225,7 +225,7 @@ async def test_a_removed_member(member, caplog):
         with pytest.raises(TideError) as caught:
             await speaking_as(member, OTHER)
         assert caught.value.code is Code.FOREIGN_FOLDER
-        assert "was removed from the group and must not come back" in caught.value.detail
+        assert "was removed from the group and must not return" in caught.value.detail
     said_once(caplog, "metaserver 0000000000000003 was removed")
 
 
@@ -247,7 +247,7 @@ async def test_a_second_process_of_the_leader(member, caplog):
     await append(member)
     for _ in range(3):
         assert await refused() is Code.INVALID
-    said_once(caplog, "two processes say that they are metaserver 0000000000000001")
+    said_once(caplog, "two processes claim to be metaserver 0000000000000001")
 
 
 async def test_a_client_that_speaks_like_a_member(member, caplog):
@@ -258,8 +258,8 @@ async def test_a_client_that_speaks_like_a_member(member, caplog):
         with pytest.raises(TideError) as caught:
             await peer.call(Greet(7))
         assert caught.value.code is Code.WRONG_ROLE
-    said_once(caplog, "speaks before it has greeted")
-    said_once(caplog, "is no metaserver")
+    said_once(caplog, "sent a message before its greeting")
+    said_once(caplog, "is not a metaserver")
 
 
 # --- snapshots -------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ async def offered(member, data, digest, server=LEADER):
 
 async def test_a_snapshot_that_is_not_what_its_checksum_says(member, caplog):
     assert await offered(member, b"not a state", 12345) == 0
-    text = said_once(caplog, "thrown away and begun anew")
+    text = said_once(caplog, "discarded, and the transfer restarts")
     assert "metaserver 0000000000000001" in text
     assert "of 100 " in text
     assert not member.disk.exists("checkpoints")

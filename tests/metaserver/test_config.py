@@ -41,12 +41,12 @@ def test_three_founders():
     [
         (member(1) + member(1, "x"), "members names server 1 twice"),
         (member(0), "members server 0 must be between"),
-        (member(1) + member(2, "tcp:h:1"), "tcp:h:1 cannot be of server 1 and of 2"),
+        (member(1) + member(2, "tcp:h:1"), "tcp:h:1 cannot belong to both server 1 and 2"),
         ("[[members]]\nserver = 1\naddresses = []\n", "members server 1 needs an address"),
         ("[[members]]\nserver = 1\n", "'members[0].addresses' is missing"),
         ('raft_heartbeat = "100ms"\n', "election_timeout must be at least four times"),
         ('raft_heartbeat = "0ms"\n', "raft_heartbeat must be"),
-        ("".join(member(n) for n in range(1, 11)), "members can be 9 at most"),
+        ("".join(member(n) for n in range(1, 11)), "members can have at most 9 entries"),
     ],
 )
 def test_refusals_name_file_key_and_reason(text, words):
@@ -60,6 +60,6 @@ def test_founders_are_an_odd_number_and_oneself_among_them():
         return read(text).founders("file")
 
     words = refused(member(1) + member(2), founders)
-    assert "names 2 servers: a group of an even number" in words
+    assert "names 2 servers: an even number" in words
     assert "does not name this server itself, 1" in refused(member(2), founders)
     assert len(read(member(1) + member(2)).members) == 2, "later it says only where they are"

@@ -105,10 +105,10 @@ async def test_a_drain_that_cannot_end_is_refused_in_words(server):
     client, _, _ = await written_file(server, servers)
     both = [servers[0].number, servers[1].number]
     error = await refused(Code.IN_USE, client.call(DrainChunkservers(both)))
-    assert "2 chunkservers that are up would be left for 3 copies" in error.detail
+    assert "2 chunkservers that are up would be left for 3 replicas" in error.detail
     await client.call(DrainChunkservers(both[:1]))
     error = await refused(Code.IN_USE, client.call(DrainChunkservers(both[1:])))
-    assert "would be left for 3 copies" in error.detail
+    assert "would be left for 3 replicas" in error.detail
     await refused(Code.NO_ENTRY, client.call(DrainChunkservers([99])))
 
 
@@ -137,7 +137,7 @@ async def test_only_what_is_needless_is_forgotten(server):
     spare = next(one for one in servers if one not in holders)
     check = ForgetChunkservers([holders[0].number], check_only=True)
     error = await refused(Code.IN_USE, client.call(check))
-    assert "1 chunks: empty it first" in error.detail
+    assert "1 chunks: drain it first" in error.detail
     error = await refused(Code.IN_USE, client.call(ForgetChunkservers([spare.number])))
     assert "still runs" in error.detail
     for one in servers:

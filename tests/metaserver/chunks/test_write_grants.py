@@ -58,7 +58,7 @@ async def test_too_few_servers_is_to_be_tried_again_and_no_space_is_final(server
     full.free_bytes = 1
     await full.start()
     error = await refused(Code.NO_SPACE, client.layout(inode, write=True))
-    assert "1 of 2 chunkservers have room" in error.detail
+    assert "1 of 2 chunkservers have space" in error.detail
 
 
 async def test_the_minimum_is_enough_while_fewer_are_up(server):
@@ -441,7 +441,7 @@ async def test_a_silent_chunkserver_is_down(server):
     async def down():
         found = await client.call(meta.GetStatus())
         return found.servers[1].state == "down" and any(
-            "is down since" in problem for problem in found.problems
+            "is down for" in problem for problem in found.problems
         )
 
     await eventually(down)
@@ -471,11 +471,11 @@ async def lost_chunk(server):
 async def test_a_lost_chunk_cannot_be_read_and_status_says_so(server):
     client, inode, _, _ = await lost_chunk(server)
     error = await refused(Code.DEVICE_ERROR, client.layout(inode))
-    assert "its bytes are lost" in error.detail
+    assert "its data is lost" in error.detail
 
     async def told():
         found = await client.call(meta.GetStatus())
-        return any(f"are lost (files with inode {inode})" in p for p in found.problems)
+        return any(f"is lost (files with inode {inode})" in p for p in found.problems)
 
     await eventually(told)
 

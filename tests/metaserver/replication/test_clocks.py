@@ -72,8 +72,8 @@ async def test_whoever_leads_gives_files_the_right_time(tmp_path, nursery, caplo
     assert await group.leader() is leader
     warnings = [one for one in caplog.messages if "clock of this machine" in one]
     assert warnings == [
-        "the clock of this machine is 4,380 days ahead of those of the other metaservers. Files get"
-        " their time; set the clock, for instance with timedatectl"
+        "the clock of this machine is 4,380 days ahead of those of the other metaservers. File"
+        " timestamps use the time of the majority; set the clock, for instance with timedatectl"
     ]
     leader.clock.ahead_ns = 0
     assert await error_of(client, "b") == 0

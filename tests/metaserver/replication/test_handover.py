@@ -111,5 +111,5 @@ async def test_status_says_that_no_checkpoint_fits(tmp_path, nursery):
 
     await eventually(said)
     assert any(
-        "without a second checkpoint" in note for note in (await member.ask(GetStatus())).notes
+        "holds no second checkpoint" in note for note in (await member.ask(GetStatus())).notes
     )

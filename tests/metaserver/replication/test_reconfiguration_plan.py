@@ -73,12 +73,12 @@ def test_a_member_may_move():
         (group(1, 2, 3), [place(4), place(4)], [], "added twice"),
         (group(1, 2, 3), [], [3, 3], "removed twice"),
         (group(1, 2, 3), [place(3)], [3], "to be added and to be removed"),
-        (group(1, 2, 3), [], [8], "0000000000000008 is not a member; there are"),
+        (group(1, 2, 3), [], [8], "0000000000000008 is not a member; the voters are"),
         (group(1, 2, 3, removed=[8]), [place(8)], [3], "removed once and cannot come back"),
-        (group(1, 2, 3), [place(0)], [3], "no server id"),
-        (group(1, 2, 3), [place(1 << 63)], [3], "no server id"),
+        (group(1, 2, 3), [place(0)], [3], "not a server id"),
+        (group(1, 2, 3), [place(1 << 63)], [3], "not a server id"),
         (group(1, 2, 3), [ServerPlace(4, "h", [])], [3], "needs an address"),
-        (group(*range(1, 10)), [place(10), place(11)], [], "9 can be at most"),
+        (group(*range(1, 10)), [place(10), place(11)], [], "the maximum is 9"),
     ],
 )
 def test_refusals_say_why(now, add, remove, words):

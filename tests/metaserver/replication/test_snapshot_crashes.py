@@ -156,7 +156,7 @@ async def test_a_disk_that_is_full_on_the_way():
 
 async def test_a_disk_that_has_too_little_space_is_not_begun_to_be_filled():
     disk, sent = CrashDisk(SimulatedRandomness("small"), capacity_bytes=79_000), []
-    with pytest.raises(TideError, match="make room on it"):
+    with pytest.raises(TideError, match="free space on it"):
         await one_life(disk, sent)
     assert not disk.exists("incoming")
 

@@ -281,7 +281,7 @@ async def test_a_bad_whole_is_thrown_away_said_once_and_begun_anew(pair, caplog,
         await installed(pair)
     said = [text for text in warnings(caplog) if "does not match its checksum" in text]
     assert len(said) == 1
-    assert "thrown away and begun anew" in said[0]
+    assert "discarded, and the transfer restarts" in said[0]
     assert pair.taken.count(0) == 2
 
 
@@ -425,7 +425,7 @@ async def test_one_that_rotted_before_it_was_installed_is_sent_again(pair, caplo
 async def test_a_full_disk_refuses_and_harms_nothing(pair, caplog):
     pair.disk.capacity_bytes = 5000
     async with pair.living(), pair.sending():
-        await until(lambda: "make room on it" in caplog.text)
+        await until(lambda: "free space on it" in caplog.text)
         assert not pair.disk.exists("incoming")
         pair.disk.capacity_bytes = 12_000
         pair.disk.space = lambda: FakeDisk().space()  # others take the room meanwhile

@@ -238,10 +238,14 @@ async def refused(member, identity, code, run=5):
 @pytest.mark.parametrize(
     ("identity", "code", "words"),
     [
-        (Identity("sea", "client", 0), Code.WRONG_ROLE, "is no metaserver"),
-        (Identity("sea", "chunkserver", 9), Code.WRONG_ROLE, "is no metaserver"),
-        (Identity("sea", "metaserver", 0), Code.WRONG_ROLE, "is no metaserver"),
-        (Identity("", "metaserver", 9), Code.WRONG_CLUSTER, "does not say that it belongs to"),
+        (Identity("sea", "client", 0), Code.WRONG_ROLE, "is not a metaserver"),
+        (Identity("sea", "chunkserver", 9), Code.WRONG_ROLE, "is not a metaserver"),
+        (Identity("sea", "metaserver", 0), Code.WRONG_ROLE, "is not a metaserver"),
+        (
+            Identity("", "metaserver", 9),
+            Code.WRONG_CLUSTER,
+            "does not identify itself as a server of",
+        ),
         (Identity("lake", "metaserver", 9), Code.WRONG_CLUSTER, "'lake', this metaserver to 'sea'"),
         (Identity("sea", "metaserver", 1), Code.INVALID, "two members have the same id"),
     ],
@@ -293,7 +297,7 @@ async def test_two_living_processes_with_one_id(tmp_path, caplog):
     async with living(one, two):
         await connected(one, two)
         async with copy.living():
-            await until(lambda: "two processes say that they are" in caplog.text)
+            await until(lambda: "two processes claim to be" in caplog.text)
             peers = len(one.peers)
             await until(lambda: len(one.peers) > peers + 3)  # it goes on trying
             assert copy.group.connected() == []
@@ -301,9 +305,9 @@ async def test_two_living_processes_with_one_id(tmp_path, caplog):
             two.group.send([Envelope(2, 1, PULSE)])
             await until(lambda: one.heard)
             assert one.messages() == [PULSE]
-        said = [text for text in warnings(caplog) if "two processes say" in text]
+        said = [text for text in warnings(caplog) if "two processes claim" in text]
         assert len([text for text in said if "is refused" in text]) == 1
-        assert "Stop the one whose folder is the copy" in said[0]
+        assert "Stop the one whose directory is the copy" in said[0]
 
 
 async def test_who_was_killed_may_come_back_at_once(tmp_path, caplog):
@@ -356,7 +360,7 @@ async def test_somebody_else_answers_at_the_address_of_a_member(tmp_path, caplog
     one.directory._configured[4] = place(4, one.address)
     async with living(one, two):
         await until(lambda: one.group.connected() == [2])
-        await until(lambda: "of this very member" in caplog.text)
+        await until(lambda: "with this member's id" in caplog.text)
         await until(lambda: "0000000000000003 should be: correct the addresses" in caplog.text)
         assert one.group.connected() == [2]
 
@@ -392,7 +396,7 @@ async def test_who_has_not_greeted_is_not_believed(tmp_path, caplog):
         peer.tell(PULSE)
         await until(lambda: one.heard)
     (warning,) = warnings(caplog)
-    assert "speaks before it has greeted" in warning
+    assert "sent a message before its greeting" in warning
 
 
 # --- what is refused -------------------------------------------------------------------------
@@ -404,9 +408,9 @@ OUTLINE = (3, 0, 3)
     ("message", "payload", "words"),
     [
         (Append(3, 7, 2, 6, 2, [OUTLINE]), b"abc", "announces 2 records and describes 1"),
-        (Append(3, 7, 2, 6, 1, [OUTLINE]), b"ab", "records of 3 bytes and brings 2"),
-        (Append(3, 7, 2, 6, 1, [OUTLINE]), b"abcd", "records of 3 bytes and brings 4"),
-        (Append(3, 7, 2, 6, 0, []), b"abcd", "records of 0 bytes and brings 4"),
+        (Append(3, 7, 2, 6, 1, [OUTLINE]), b"ab", "records of 3 bytes but carries 2"),
+        (Append(3, 7, 2, 6, 1, [OUTLINE]), b"abcd", "records of 3 bytes but carries 4"),
+        (Append(3, 7, 2, 6, 0, []), b"abcd", "records of 0 bytes but carries 4"),
         (Append(3, 7, 2, 6, 2, [(3, 0, -3), (3, 0, 6)]), b"abc", "a record of -3 bytes"),
         (Append(3, 7, 2, 6, 1, [(3, 9, 3)]), b"abc", "the unknown kind 9"),
     ],

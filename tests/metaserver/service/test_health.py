@@ -76,7 +76,7 @@ async def test_a_low_replica_count_is_reported_raised_and_lowered(tmp_path, nurs
     client, _, place = await written_file(server, servers)
     alert = await fires(client, "REPLICA_COUNT_LOW")
     assert alert.severity == WARNING
-    assert "cluster set SOURCE --copies 3" in alert.remedy
+    assert "cluster set SOURCE --replicas 3" in alert.remedy
     assert (await client.call(meta.GetStatus())).problems == [alert.sentence()]
 
     await refused(Code.IN_USE, client.call(SetReplicaCount(4)))

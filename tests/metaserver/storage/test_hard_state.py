@@ -180,7 +180,7 @@ async def test_a_member_that_cannot_store_its_vote_waits_for_space(nursery, auto
     nursery.start_soon(driver.run)
     await trio.sleep(60)
     assert await load(disk.crash()) == HardState(0, 0)
-    assert caplog.text.count("no part in elections") == 1
+    assert caplog.text.count("cannot take part in elections") == 1
     disk.full = False
     term = await driver.wait_leading()
     assert (await load(disk.crash())).term == term
