@@ -1,4 +1,4 @@
-"""One client without a driver: session, servers and vfs, put together on given ports."""
+"""Assembles a client without a FUSE driver (session, server clients, vfs) on the given ports."""
 
 from __future__ import annotations
 
@@ -40,35 +40,35 @@ from .wholefile.whole_files import WholeFiles
 log = logging.getLogger(__name__)
 
 COURIER_MODE = "nfs"
-"""The mode of the client that sends what was changed without servers."""
+"""The consistency mode of the reintegration session, which sends the offline log."""
 OFFLINE_AFTER_MS = 3_000
-"""A mount that can work without servers waits so long for them at its start."""
+"""At start-up, a mount that can work offline waits this long for the servers."""
 
 
 class Identity(NamedTuple):
-    """The servers, and the name of this client there."""
+    """The addresses of the servers, and how this client identifies itself to them."""
 
     addresses: Sequence[str]
-    """Of the metaservers: ``unix:/path`` or ``tcp:host:port``."""
+    """The metaserver addresses: ``unix:/path`` or ``tcp:host:port``."""
     host: str
-    """The machine's name: a replica on the same one is preferred."""
+    """The host name. Replicas on the same host are preferred."""
     pid: int
     readdress: Readdress | None = None
-    """Gives the current ``addresses``, if they can change."""
+    """Returns the current ``addresses``, if they can change."""
     memory: MemberMemory | None = None
-    """The members that this machine remembers."""
+    """The member addresses that this machine has stored."""
 
 
 class Standing(NamedTuple):
-    """What a client has not written back. ``waits_for``: a sentence about servers that are asked or
-    missing; empty: there are none."""
+    """The write-back state of a client. ``waits_for`` describes the servers that are busy with a
+    request or unreachable; it is empty if there are none."""
 
     unwritten_bytes: int
     waits_for: str
 
 
 class Disconnection(NamedTuple):
-    """What a client has in a mode that works without servers."""
+    """The components of a client in a mode that can work offline."""
 
     local: Local
     servers: DisconnectableServers
@@ -79,7 +79,7 @@ class Disconnection(NamedTuple):
     guarded: Guarded
 
     def order(self, order: Order) -> None:
-        """Follow an order, also in later mounts once the journal is committed."""
+        """Apply a connectivity order. Later mounts follow it too, once the journal is committed."""
         self.local.store_order(order)
         self.servers.connectivity.order = order
         self.servers.connectivity.is_flushing = False
@@ -87,7 +87,7 @@ class Disconnection(NamedTuple):
 
 
 class Client:
-    """A running client; made by ``open_client``."""
+    """A running client, created by ``open_client``."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class Client:
 
     @property
     def trouble(self) -> str:
-        """Which servers do not answer or put off requests, and why; empty: none."""
+        """Which servers do not respond or defer requests, and why. Empty if there are none."""
         return "; ".join(filter(None, (self.meta.trouble, self._connections.trouble)))
 
     @property
@@ -117,16 +117,16 @@ class Client:
 
     @property
     def standing(self) -> Standing:
-        """The current state."""
+        """The current write-back state."""
         waits_for = self.trouble or ", ".join(self._connections.busy)
         return Standing(self.vfs.unwritten_bytes, waits_for)
 
     async def close(self) -> None:
         """Write everything back, end the session, and stop all tasks.
 
-        On a hard mount this waits for the servers as long as it takes. In a mode that works without
-        them, changes may stay on this machine. The first TideError says what could not be written;
-        everything is stopped all the same.
+        A hard mount waits for the servers indefinitely. In a mode that can work offline, changes
+        may remain on this machine. Raises the first TideError of the write-back, but stops
+        everything regardless.
         """
         try:
             await self.vfs.close()
@@ -151,12 +151,14 @@ async def open_client(
     counters: Counters | None = None,
     claims: bool = False,
 ) -> Client:
-    """Open a client, with a session. If its mode keeps whole files, they are on ``ports.disk``,
-    which no other mount may use. Its tasks run in ``nursery`` until ``Client.close``. ``counters``:
-    those of the mount, if it has other clients. ``claims``: its session may have exclusive promises
-    in a mode without promises, too.
+    """Open a client and its session. Its tasks run in ``nursery`` until ``Client.close``.
 
-    TideError if no metaserver accepts it within ``timeout_ms``, or at once if none ever will.
+    A mode that caches whole files stores them on ``ports.disk``, which no other mount may use.
+    ``counters`` are shared with the other clients of the mount, if any. With ``claims``, the
+    session may hold write leases even in a mode without leases.
+
+    Raises TideError if no metaserver accepts the client within ``timeout_ms``, or immediately if
+    the refusal is permanent.
     """
     mode = options.mode
     who = SessionOwner(
@@ -214,7 +216,7 @@ async def open_client(
         overview.obstacle = lambda: couriers.obstacle(sender.failure)
 
         async def send() -> None:
-            await verify(containers)  # no damaged bytes
+            await verify(containers)  # never send corrupt data
             await sender.run()
 
         tasks.start_soon(local.journal.run)
@@ -229,7 +231,7 @@ async def open_client(
 
 
 class _Couriers:
-    """The clients that send the log of a mount, or plan that."""
+    """Opens the reintegration sessions of a mount, which send or plan its offline log."""
 
     def __init__(
         self,
@@ -246,15 +248,16 @@ class _Couriers:
         self._running: list[Client] = []
 
     def obstacle(self, failure: str) -> str:
-        """Why changes are not being sent. ``failure``: of the last attempt. Neither that nor an
-        unreachable chunkserver counts while a transfer is running, which may take long."""
+        """Why changes are not being sent. ``failure`` is the error of the last attempt. It is
+        ignored, as are unreachable chunkservers, while a transfer is running, which may take
+        long."""
         if any(one.is_transferring for one in self._running):
             return ""
         return failure or "; ".join(one.trouble for one in self._running if one.trouble)
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[Core]:
-        """A client with a session of its own."""
+        """Open a client with its own session."""
         client = await self._new()
         self._running.append(client)
         try:
@@ -265,8 +268,8 @@ class _Couriers:
 
 
 async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: int) -> str:
-    """The id of the cluster that answers, or of the one whose files are here if none does and the
-    mode works without."""
+    """The id of the cluster that responds. If none responds and the mode can work offline, the id
+    of the cluster whose files are cached."""
     known = await cluster_of(ports.disk) if mode.disconnects else ""
     try:
         await meta.wait_linked(OFFLINE_AFTER_MS if known else timeout_ms)
@@ -274,11 +277,9 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
         if not mode.disconnects or error.code is not Code.DISCONNECTED:
             raise
         if not known:
-            detail = (
-                f"{error.detail}; nothing is on this machine yet: the first mount needs a server"
-            )
+            detail = f"{error.detail}; nothing is cached yet: the first mount needs a server"
             raise TideError(error.code, detail) from None
-        log.warning("no server answers, so this machine works with what it has: %s", error)
+        log.warning("no server answers; working offline from the cache: %s", error)
         return known
     if known:
         await check_cluster(ports.disk, known, meta.cluster)
@@ -286,13 +287,13 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
 
 
 def new_vfs(environment: Environment, containers: Containers | None = None) -> Vfs:
-    """A vfs that keeps whole files in ``containers``, or else pieces of files in memory."""
+    """Create a vfs that caches whole files in ``containers``, or else blocks in memory."""
     core = Core(environment, containers)
     return Vfs(core, PagedFiles(core) if containers is None else WholeFiles(core, containers))
 
 
 async def _hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """A nursery that lives until it is cancelled."""
+    """Provide a nursery that stays open until it is cancelled."""
     async with trio.open_nursery() as nursery:
         task_status.started(nursery)
         await trio.sleep_forever()

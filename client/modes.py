@@ -1,7 +1,9 @@
-"""The table of caching modes: how long caches are valid, and when writes are committed.
+"""The table of consistency modes: how long caches are valid, and when writes are committed.
 
-A mode is one row. The caches and the vfs use its fields and never its name, so a new mode is a new
-row and not a new code path. `docs/semantics.md` describes the guarantees of each.
+Each mode is one row. The caches and the vfs test its fields rather than its name, but some fields
+select separate code: ``write_back`` uses `client/modlog/`, ``sessions`` uses `client/wholefile/`,
+and ``disconnects`` (mode ``coda``) uses `client/coda/`. A mode with new behaviour therefore needs
+new code as well as a row. `docs/semantics.md` describes the guarantees of each mode.
 """
 
 from enum import Enum
@@ -12,7 +14,7 @@ from ..fs.limits import NFS_TRUST_MAX_MS, NFS_TRUST_MIN_MS
 
 
 class Ground(Enum):
-    """Why something cached is valid."""
+    """What makes a cache entry valid."""
 
     NEVER = "never"
     UNTIL = "until a time"
@@ -20,9 +22,10 @@ class Ground(Enum):
 
 
 class Trust(NamedTuple):
-    """A ground, and for UNTIL its bounds. Between them an entry is valid for as long as the inode
-    was unchanged before: a file that changed recently will probably change soon (RFC 1813 section
-    4.13).
+    """A validity rule, with the bounds of the time to live for UNTIL.
+
+    Within the bounds, the time to live is the time for which the inode has been unchanged: a file
+    that changed recently will probably change again soon (RFC 1813 section 4.13).
     """
 
     ground: Ground
@@ -30,42 +33,41 @@ class Trust(NamedTuple):
     max_ms: int = 0
 
     def for_age(self, unchanged_ms: int) -> int:
-        """For how long an inode is cached that has been unchanged for ``unchanged_ms``, which may
-        be negative."""
+        """The time to live of an inode that has been unchanged for ``unchanged_ms``, which may be
+        negative."""
         if self.ground is not Ground.UNTIL:
             return 0
         return min(max(unchanged_ms, self.min_ms), self.max_ms)
 
 
 class Mode(NamedTuple):
-    """One row."""
+    """One consistency mode."""
 
     name: str
     model: str
     fresh: str
-    """For people: when the latest state is seen."""
+    """A description, for users, of when the latest state is visible."""
     attributes: Trust
     entries: Trust
-    """For names, existing or not, as long as the attributes of their directory are valid."""
+    """The rule for positive and negative dentries, which also need valid directory attributes."""
     cache_data: bool
-    """Bytes are cached until an open, or newer attributes, show another data version."""
+    """Data is cached until an open, or newer attributes, show another data version."""
     keep_kernel_cache: bool
     """The kernel may keep its pages at an open if the data version is the same."""
     direct_io: bool
-    """The kernel caches no pages, so every read(2) and write(2) comes here."""
+    """The kernel caches no pages, so every read(2) and write(2) reaches the client."""
     write_through: bool
-    """A write is committed before it returns; else at close or fsync, or when much is dirty."""
+    """A write is committed before it returns. Otherwise it is committed at close or fsync, or when
+    much data is dirty."""
     leases: bool = False
-    """The servers promise attributes, names and bytes, and recall a promise before they change.
-    Each read(2) returns one promised version, and each write(2) needs an exclusive promise."""
+    """The servers grant leases on attributes, names and data, and recall them before a change. Each
+    read(2) returns one leased version, and each write(2) needs a write lease."""
     write_back: bool = False
-    """Inodes that this mount holds exclusively are changed here first, and on the servers soon
-    after."""
+    """Inodes under a write lease are changed locally first, and on the servers soon afterwards."""
     sessions: bool = False
-    """An open file is a copy of the whole file on this machine's disk; a close publishes its
-    changes."""
+    """An open file is a copy of the whole file in the file cache; a close publishes its changes."""
     disconnects: bool = False
-    """While no server can be reached, this machine answers with what it knows, and keeps changes
+    """While no server is reachable, the mount works offline from its cache and logs its changes
     until the servers are back."""
 
 
@@ -77,7 +79,7 @@ MODES: dict[str, Mode] = {
         Mode(
             name="uncached",
             model="remote access",
-            fresh="always: each call asks the servers",
+            fresh="always: each call queries the servers",
             attributes=Trust(Ground.NEVER),
             entries=Trust(Ground.NEVER),
             cache_data=False,
@@ -88,7 +90,7 @@ MODES: dict[str, Mode] = {
         Mode(
             name="nfs",
             model="remote access, cached",
-            fresh="open(2), which asks the server; stat(2) within seconds, at the latest after 60",
+            fresh="open(2), which revalidates; stat(2) within seconds, 60 at most",
             attributes=_NFS_TRUST,
             entries=_NFS_TRUST,
             cache_data=True,
@@ -99,7 +101,7 @@ MODES: dict[str, Mode] = {
         Mode(
             name="strict",
             model="sequential",
-            fresh="always: nothing changes before what is believed here is recalled",
+            fresh="always: leases are recalled before any change",
             attributes=Trust(Ground.LEASED),
             entries=Trust(Ground.LEASED),
             cache_data=True,
@@ -112,7 +114,7 @@ MODES: dict[str, Mode] = {
         Mode(
             name="afs",
             model="sessions",
-            fresh="open(2): nothing changes before what is believed here is recalled",
+            fresh="open(2): callbacks are recalled before any change",
             attributes=Trust(Ground.LEASED),
             entries=Trust(Ground.LEASED),
             cache_data=True,
@@ -125,8 +127,8 @@ MODES: dict[str, Mode] = {
         ),
         Mode(
             name="coda",
-            model="sessions, also without servers",
-            fresh="open(2), as afs; without servers: what this machine had last",
+            model="sessions, also offline",
+            fresh="open(2), as afs; offline: the last cached version",
             attributes=Trust(Ground.LEASED),
             entries=Trust(Ground.LEASED),
             cache_data=True,
@@ -145,7 +147,7 @@ DEFAULT_MODE = "strict"
 
 
 def mode_named(name: str) -> Mode:
-    """The row called ``name``; INVALID lists the names there are."""
+    """The mode called ``name``. Raises INVALID, which lists the valid names."""
     mode = MODES.get(name)
     if mode is None:
         raise TideError(Code.INVALID, f"mode {name!r} is unknown; use one of {', '.join(MODES)}")

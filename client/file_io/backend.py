@@ -1,4 +1,4 @@
-"""What file I/O needs of the mount, and where the servers have bytes of a file."""
+"""The services of the mount that file I/O uses, and queries for layouts and extents."""
 
 from typing import NamedTuple, Protocol
 
@@ -21,7 +21,7 @@ class Absorb(Protocol):
 
 
 class Backend(NamedTuple):
-    """The same for all files of a mount."""
+    """The services and settings that all files of a mount share."""
 
     meta: MetaServers
     chunks: ChunkServers
@@ -29,17 +29,17 @@ class Backend(NamedTuple):
     nursery: trio.Nursery
     absorb: Absorb
     timeout_ms: int | None
-    """Of a soft mount; None: a hard mount."""
+    """The timeout of a soft mount; None for a hard mount."""
     reintegrator: Reintegrator
     buffers: bool
-    """Whether a write returns before its bytes are committed. Then others may see some of them
-    before the rest."""
+    """Whether a write returns before its data is committed. If so, other clients may see part of
+    the data before the rest."""
     offline_timeout_ms: int | None = None
-    """How long an operation waits for chunkservers, if there is something to do without; None: as
-    ``timeout_ms`` says."""
+    """How long an operation waits for chunkservers if the mount can continue offline. None: use
+    ``timeout_ms``."""
 
     def retry(self) -> Retry:
-        """For one operation that begins now."""
+        """Create the retry state for an operation that starts now."""
         return Retry(self.clock, self.offline_timeout_ms or self.timeout_ms)
 
 
@@ -52,7 +52,7 @@ async def fetch_layout(
     write: bool = False,
     session: int | None = None,
 ) -> Layout:
-    """Where chunks are: see GetLayout."""
+    """Fetch the locations of chunks: see GetLayout."""
     request = GetLayout(inode, first, count, write, backend.reintegrator.volume_of_new(inode))
     reply = await backend.meta.call(request, session=session)
     if reply.capabilities:
@@ -61,14 +61,14 @@ async def fetch_layout(
 
 
 async def extents(backend: Backend, file: File, offset: int) -> Extents:
-    """The ranges of a file that are stored, from ``offset`` on, as far as one reply tells."""
+    """Fetch the stored ranges of a file from ``offset`` on, as many as fit in one reply."""
     reply = await backend.meta.call(GetExtents(file.inode, offset))
     backend.absorb(reply.attributes)
     return reply
 
 
 async def chunk_runs(backend: Backend, file: File) -> list[tuple[int, int]]:
-    """The chunks that a file has: first index and count of each run that one GetLayout may name."""
+    """List the chunks of a file as (first index, count) runs that each fit in one GetLayout."""
     found: list[tuple[int, int]] = []
     at = 0
     while at < file.server_size:

@@ -1,9 +1,9 @@
-"""copy_file_range(2) without the bytes: chunkservers clone whole chunks among themselves.
+"""Server-side copy_file_range(2): the chunkservers clone whole chunks.
 
-For each chunk of the source a new one is reserved, each of its replicas copies the chunk from its
-own disk, and one Commit puts all new chunks into the file. The target must have a hole there; holes
-of the source stay holes. Every other case, and every failure, is NOT_SUPPORTED: then the kernel
-copies the bytes through its page cache, and reports what is wrong.
+A new chunk is reserved for each source chunk, each replica copies the chunk from its own disk, and
+one Commit adds all new chunks to the file. The target range must be a hole; holes in the source
+remain holes. Every other case, and every failure, raises NOT_SUPPORTED. The kernel then copies the
+data through its page cache and reports any error.
 """
 
 import logging
@@ -26,11 +26,12 @@ from .writeback import Writer
 log = logging.getLogger(__name__)
 
 Fill = Callable[[ChunkPlace, int], Awaitable[None]]
-"""Has the chunkservers make a fresh chunk, of at most so many bytes."""
+"""Makes the chunkservers fill a fresh chunk with at most the given number of bytes."""
 
 
 class _Plan(NamedTuple):
-    """What to clone. ``chunks``: how to make each one, by its index in the target."""
+    """What to clone. ``chunks`` maps each chunk index of the target to the function that fills
+    it."""
 
     offset: int
     length: int
@@ -39,7 +40,7 @@ class _Plan(NamedTuple):
 
 
 class Cloner:
-    """Clones for all files of a mount."""
+    """Clones ranges for all files of a mount."""
 
     def __init__(self, backend: Backend, writer: Writer) -> None:
         self._backend = backend
@@ -48,9 +49,9 @@ class Cloner:
     async def clone(
         self, source: File, source_offset: int, target: File, target_offset: int, length: int
     ) -> int:
-        """Clone bytes of ``source`` into ``target``; how many. 0 after the end of the source.
+        """Clone a range of ``source`` into ``target``. Returns its length: 0 past the source's end.
 
-        NOT_SUPPORTED when none of them can be cloned.
+        Raises NOT_SUPPORTED if no part of the range can be cloned.
         """
         if source is not target:
             await self._writer.flush(source)
@@ -65,8 +66,8 @@ class Cloner:
         return plan.length
 
     async def fill(self, target: File, size: int, chunks: Mapping[int, Fill]) -> None:
-        """Add chunks behind the end of a file that has no inline bytes and no other writer: all of
-        them or none. The file grows to ``size``."""
+        """Atomically append chunks to a file that has no inline data and no other writer. The file
+        grows to ``size``."""
         async with self._writer.at_rest(target):
             base = 0 if target.inline is False else target.version
             await self._carry_out(_Plan(0, size, chunks, base), target)
@@ -91,7 +92,7 @@ class Cloner:
             raise _not_cloned("the target is small")
         length = _clonable(length, source_offset, source_size, target_offset, before)
         if length < CLONE_MIN_BYTES:
-            raise _not_cloned("too few bytes are where chunks can be cloned")
+            raise _not_cloned("too little of the range can be cloned as whole chunks")
         places = await self._places(source, source_offset, length, found)
         shift = (target_offset - source_offset) // CHUNK_BYTES
         chunks = {place.index + shift: partial(self._clone, place) for place in places}
@@ -120,7 +121,7 @@ class Cloner:
             raise
 
     async def _make_all(self, plan: _Plan, target: File, made: dict[int, ChunkPlace]) -> None:
-        """Reserve and fill the new chunks. ``made`` gets those that are reserved."""
+        """Reserve and fill the new chunks. Each reserved chunk is added to ``made``."""
         limit = trio.CapacityLimiter(CLONES_IN_FLIGHT_MAX)
         failures: list[TideError] = []
 
@@ -177,7 +178,8 @@ class Cloner:
         self._backend.absorb(reply.attributes, own=True)
 
     async def _give_back(self, target: File, made: dict[int, ChunkPlace]) -> None:
-        """These chunks must never be used: a late clone would overwrite their bytes."""
+        """Release reserved chunks for good: a delayed clone would overwrite any data put in
+        them."""
         for index, place in made.items():
             slot = target.layout.writable(index)
             if slot is not None:
@@ -194,8 +196,8 @@ class Cloner:
 def _clonable(
     length: int, source_offset: int, source_size: int, target_offset: int, target: Extents
 ) -> int:
-    """How many bytes from the offsets on can be cloned: into a hole of the target, in whole chunks.
-    Only the last one may be partial, if both source and target end with it."""
+    """How many bytes can be cloned at these offsets: whole chunks, into a hole of the target. The
+    last chunk may be partial if both source and target end with it."""
     end = target_offset + length
     stored = IntervalSet(target.ranges).within(target_offset, end)
     if stored:

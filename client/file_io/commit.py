@@ -1,4 +1,4 @@
-"""Commits written bytes, which makes them part of the file."""
+"""Commits written data, which makes it part of the file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .push import Pusher, give_back, send_quietly
 
 
 class _Attempt(NamedTuple):
-    """What one Commit contains, to restore it after a failure."""
+    """The contents of one Commit, retained to restore the file's state after a failure."""
 
     written: dict[int, Written]
     fresh: list[int]
@@ -31,20 +31,20 @@ class _Attempt(NamedTuple):
 
 
 class Committer:
-    """Commits for all files of a mount. The caller holds the file's lock."""
+    """Commits data for all files of a mount. The caller holds the file's lock."""
 
     def __init__(self, backend: Backend, pusher: Pusher) -> None:
         self._backend = backend
         self._pusher = pusher
 
     def fits_inline(self, file: File) -> bool:
-        """Whether all bytes of the file fit its inode, as far as is known."""
+        """Whether the whole file fits in its inode, as far as is known."""
         return (
             file.size <= INLINE_MAX_BYTES and file.inline is not False and file.inline_base is None
         )
 
     async def patch(self, file: File) -> None:
-        """Commit the dirty ranges of a small file into its inode. No push of it is in flight."""
+        """Commit the dirty ranges of a small file into its inode. No push may be in flight."""
         file.check_not_lost()
         attempt, request, payload = self._patches(file)
         try:
@@ -58,8 +58,8 @@ class Committer:
         self._patched(file, attempt, reply)
 
     def patch_here(self, file: File) -> None:
-        """The same without the servers, for a file that is held exclusively. The caller has checked
-        that it is possible (``Reintegrator.can_write``)."""
+        """Commit the dirty ranges of a small file to the write-back log, under a write lease. The
+        caller has checked ``Reintegrator.can_write``."""
         attempt, request, payload = self._patches(file)
         reply = self._here(file, request, payload)
         assert reply is not None
@@ -81,7 +81,7 @@ class Committer:
         return attempt, Commit(file.inode, size, attempt.mtime_ns, patches, [], 0, False), payload
 
     def _not_patched(self, file: File) -> None:
-        """The Commit failed. No chunkserver has the bytes, so they are dirty again."""
+        """Mark the data dirty again after a failed Commit, since no chunkserver has it."""
         file.changes.commit_failed()
         file.changes.redo(0, FOREVER)
 
@@ -91,7 +91,7 @@ class Committer:
             file.inline = True
 
     async def commit(self, file: File) -> None:
-        """Commit the bytes that were pushed."""
+        """Commit the data that was pushed."""
         file.check_not_lost()
         self._pusher.void_reservations(file)
         if not file.changes.pushed and not file.written:
@@ -108,7 +108,7 @@ class Committer:
         self._stored(file, attempt, request, reply)
 
     def stage(self, file: File, inline_base: int) -> Staged:
-        """The Commit of the pushed bytes of a file that is held exclusively, for the modification
+        """Build the Commit for the pushed data of a file under a write lease, for the write-back
         log."""
         attempt, request = self._chunks(file)
         request = replace(request, inline_base=inline_base, data_changed=True)
@@ -167,10 +167,12 @@ class Committer:
             file.inline = False
 
     async def _commit_front(self, file: File, request: Commit) -> None:
-        """The volume has no room for all written bytes. As on a local disk, those for which there
-        is room are stored, if the file has only grown. Here all of them stay uncommitted: the
-        application gets the error, and may free space and try again."""
-        with suppress(TideError):  # it was an attempt
+        """Commit the prefix of the written data that fits in the volume's quota.
+
+        As on a local disk, the prefix is stored if the file has only grown. In the cache all data
+        stays uncommitted: the application gets the error, and may free space and retry.
+        """
+        with suppress(TideError):  # best effort
             space = await self._backend.meta.call(GetSpace(file.inode))
             size = file.server_size + space.free_bytes
             if not file.server_size < size < request.size:
@@ -181,9 +183,9 @@ class Committer:
             self._backend.absorb(reply.attributes)
 
     def _unfinished(self, file: File, attempt: _Attempt) -> list[NewChunk]:
-        """The chunk with the end of the file, if bytes after that end are still being pushed to it.
+        """The file's last chunk, if data past the end of the file is still being pushed to it.
 
-        Unless the Commit names this chunk, a Commit of later bytes cuts it off at the old end.
+        Unless the Commit names this chunk, committing later data truncates it at the old end.
         """
         end = file.server_size
         index = end // CHUNK_BYTES
@@ -202,10 +204,10 @@ class Committer:
         return [NewChunk(index, slot.place.handle, slot.place.version)]
 
     async def reload(self, file: File) -> None:
-        """Another client has changed the file: get its present state, and prepare to write the
-        changes again.
+        """Fetch the state of a file that another client has changed, and prepare to rewrite the
+        local changes.
 
-        No push of it is in flight.
+        No push of the file may be in flight.
         """
         reply, content = await self._backend.meta.exchange(GetContent(file.inode, 0))
         file.uncarry()
@@ -216,8 +218,8 @@ class Committer:
             file.store_content(content)
 
     async def give_up(self, file: File, start: int = 0, timeout_ms: int = CALL_TIMEOUT_MS) -> bool:
-        """Drop uncommitted changes from ``start`` on. Whether some of them may be on the
-        chunkservers, and have replaced bytes that other clients have cached."""
+        """Discard uncommitted changes from ``start`` on. Returns whether some may have reached the
+        chunkservers and overwritten data that other clients have cached."""
         session = self._backend.meta.session
         handles = [held.handle for held in file.reserved.values() if held.session == session]
         for index, held in file.reserved.items():
@@ -232,7 +234,7 @@ class Committer:
         return replaced and not file.inline
 
     async def invalidate_others(self, file: File) -> None:
-        """Raise the data version, so that other clients drop their cached bytes."""
+        """Raise the data version, so that other clients drop their cached data."""
         reply = await send_quietly(
             self._backend, Commit(file.inode, 0, None, [], [], 0, data_changed=True)
         )

@@ -1,9 +1,8 @@
-"""Deferred writes: an application writes to a file that this client holds exclusively, and the
-servers get the change later, with the modification log.
+"""Deferred writes: writes under a write lease, which are sent later with the write-back log.
 
-For the application such a write is committed. Bytes that fit the inode are part of the log. Others
-are pushed to chunkservers in the background or, for a new file, before the batch that creates it is
-sent; ``stage`` makes the Commit for them.
+To the application such a write appears committed. Data that fits in the inode is part of the log.
+Other data is pushed to chunkservers in the background or, for a new file, before the batch that
+creates the file is sent; ``stage`` builds its Commit.
 """
 
 import logging
@@ -23,14 +22,14 @@ log = logging.getLogger(__name__)
 CLAIMS_MAX = 2
 
 SCATTERED_COST_BYTES = 16 << 10
-"""How much a random write counts in the modification log: it costs the chunkservers about as much
-as a sequential write of so many bytes, and a recall may have to wait for it."""
+"""The cost of a random write in the write-back log. It loads the chunkservers about as much as a
+sequential write of this size, and a recall may have to wait for it."""
 
 FINAL_ERRORS = frozenset(
     {Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.NO_SPACE, Code.OVER_QUOTA}
 )
-"""After these errors deferred bytes are given up, since others may wait for them. The file was
-deleted or changed by another client, a lock is lost, or there is no room."""
+"""Errors after which deferred data is discarded, since other clients may be waiting for it: the
+file was deleted or changed by another client, a lock was lost, or space ran out."""
 
 
 class DeferredWrites:
@@ -50,12 +49,11 @@ class DeferredWrites:
         *,
         in_turn: bool = False,
     ) -> bool:
-        """Write bytes that the servers get later, if that is possible. For the application they are
-        committed.
+        """Defer a write if possible, and return whether it was deferred.
 
-        ``mtime_ns``: the time of the write, if it needs chunks and was not now. ``in_turn``: the
-        caller holds ``file.appending``. Otherwise nobody may hold it: an append is committed or
-        given up together with all other changes.
+        ``mtime_ns`` is the time of a write that needs chunks, if not the current time. ``in_turn``
+        means that the caller holds ``file.appending``. Otherwise that lock must be free, because an
+        append is committed or discarded together with all other changes.
         """
         if file.lost or file.failure:
             return False
@@ -72,11 +70,11 @@ class DeferredWrites:
         return self._write_to_chunks(file, offset, data, mtime_ns)
 
     def _write_to_chunks(self, file: File, offset: int, data: Buffer, mtime_ns: int | None) -> bool:
-        """The same for a file that is too large for its inode: its bytes need chunks."""
+        """Defer a write to a file that is too large for its inode and so needs chunks."""
         reintegrator, now_ns = self._reintegrator, self._backend.clock.wall_ns()
         is_new = reintegrator.is_new(file.inode)
         was_deferred = file.has_deferred
-        # Inline bytes that a new file moves to chunks must be cached.
+        # Inline data that a new file moves to chunks must be cached.
         is_whole = was_deferred or file.valid.covers(0, file.server_size)
         if not (is_whole if is_new else file.inline is False):
             return False
@@ -99,8 +97,8 @@ class DeferredWrites:
         return True
 
     def hand_over(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:
-        """The modification log was taken over, and this machine has the deferred bytes of a file in
-        another place. ``stopped`` returns when nothing of the log is being sent any more."""
+        """Drop a file's deferred data, which is stored elsewhere on this machine since the
+        write-back log was taken over. ``stopped`` returns once no part of the log is being sent."""
         if file.changes and not file.is_kept_elsewhere:
             file.is_kept_elsewhere = True
             self._writer.stop_pushes(file)
@@ -122,10 +120,12 @@ class DeferredWrites:
     async def stage(
         self, file: File, before: Attributes, *, alone: bool, again: bool
     ) -> Staged | None:
-        """Push all deferred bytes of a file; the Commit that they need. None: they are given up,
-        which was reported, as when another client has changed the file. That is possible unless the
-        file was held exclusively all the time (``alone``). ``again``: push all bytes once more.
-        INVALID when the servers do not know the log."""
+        """Push all deferred data of a file and return the Commit for it.
+
+        Returns None if the data was discarded and the loss reported, for example because another
+        client changed the file. ``alone`` rules that out: the write lease was held throughout. With
+        ``again``, all data is pushed once more. Raises INVALID if the servers do not know the log.
+        """
         if file.lost is not None:
             await file.lost.over.wait()
         try:
@@ -134,7 +134,7 @@ class DeferredWrites:
             return await self._stage(file, before.data_version, again)
         except TideError as error:
             if error.code is Code.STALE_HANDLE and self._reintegrator.is_new(file.inode):
-                # Its inode number belongs to the log, and is valid as long as the log is.
+                # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error
             if error.code not in FINAL_ERRORS:
@@ -163,8 +163,8 @@ class DeferredWrites:
                     return self._writer.committer.stage(file, inline_base)
 
     async def _claim_again(self, file: File, before: Attributes) -> None:
-        """Get the exclusive promise on the file again. STALE_VERSION when another client has
-        changed its bytes, or is about to: its change may wait for the end of this."""
+        """Reacquire the write lease on the file. Raises STALE_VERSION if another client has changed
+        the data or is about to: its change may be waiting for this write-back."""
         session = self._backend.meta.session
         for _ in range(CLAIMS_MAX):
             reply = await self._backend.meta.call(Claim(file.inode), session=session)

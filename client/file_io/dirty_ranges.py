@@ -1,12 +1,11 @@
-"""Changed bytes of a file, by how far each has come on its way to the servers. Pure.
+"""Tracks the changed ranges of a file through the stages of write-back. Pure.
 
-    dirty -> pushing -> pushed -> committing -> (gone from here)
+    dirty -> pushing -> pushed -> committing -> (removed)
 
-``dirty``: only in this cache. ``pushing``: being sent to the chunkservers. ``pushed``: every
-replica has them, but they are not committed. ``committing``: in the Commit that is in flight. A
-byte that is written again meanwhile is ``dirty`` as well, so no later step of the old byte can lose
-the new one. All four are *pinned*: the cache must keep the bytes, since they may have to be written
-again.
+``dirty``: only in this cache. ``pushing``: being sent to the chunkservers. ``pushed``: on every
+replica, but not committed. ``committing``: in the Commit that is in flight. A byte that is
+rewritten meanwhile is also ``dirty``, so no later step of the old write can lose the new one. Data
+in all four stages is *pinned* in the cache, since it may have to be written again.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,8 +16,8 @@ from ..cache.intervals import FOREVER, IntervalSet, Range
 
 WRITE_RANGES_MAX = 32
 WRITE_SCATTERED_MAX_BYTES = 256 << 10
-"""So many ranges, and bytes, are sent in one write of scattered ranges. More writes are in flight
-at once that way."""
+"""The maximum numbers of ranges and bytes in one scattered write. The limits allow more writes to
+be in flight at once."""
 
 
 class Account:
@@ -31,7 +30,8 @@ class Account:
 
 
 class Changes:
-    """The four sets of one file. ``redone`` counts how often pushed bytes became dirty again."""
+    """The four range sets of one file. ``redone`` counts how often pushed data became dirty
+    again."""
 
     __slots__ = ("_account", "committing", "dirty", "pushed", "pushing", "redone")
 
@@ -44,12 +44,12 @@ class Changes:
         self.redone = 0
 
     def __bool__(self) -> bool:
-        # Called at each stat, so without a call for each set.
+        # Called for every stat, so it avoids a method call per set.
         return self.dirty.bytes + self.pushing.bytes + self.pushed.bytes + self.committing.bytes > 0
 
     @property
     def bytes(self) -> int:
-        """The number of changed bytes; one that was written again counts twice."""
+        """The number of changed bytes. A byte that was rewritten counts twice."""
         return self.dirty.bytes + self.pushing.bytes + self.pushed.bytes + self.committing.bytes
 
     @property
@@ -66,27 +66,27 @@ class Changes:
         return IntervalSet(piece for ranges in self._sets() for piece in ranges.within(start, end))
 
     def write(self, start: int, end: int) -> None:
-        """An application has written a range."""
+        """Record that an application has written a range."""
         self._account.bytes += self.dirty.add(start, end)
 
     def take(self, start: int, end: int) -> None:
-        """These dirty bytes are sent now. None of them may be in flight already: of two writes of a
-        byte in flight, it is not known which arrives last."""
+        """Move a dirty range to ``pushing``. No part of it may be in flight already, because two
+        concurrent writes of a byte can arrive in either order."""
         taken, new = self.dirty.remove(start, end), self.pushing.add(start, end)
         assert taken == new == end - start
 
     def arrived(self, start: int, end: int) -> None:
-        """These bytes are on all replicas."""
+        """Record that a range is on all replicas."""
         self._account.bytes -= self.pushing.remove(start, end)
         self._account.bytes += self.pushed.add(start, end)
 
     def failed(self, start: int, end: int) -> None:
-        """The push of these bytes failed."""
+        """Mark a range dirty again after its push failed."""
         self._account.bytes -= self.pushing.remove(start, end)
         self._account.bytes += self.dirty.add(start, end)
 
     def redo(self, start: int, end: int) -> None:
-        """Uncommitted bytes must be pushed again, since their chunk may have lost them."""
+        """Mark uncommitted data dirty again, since its chunk may have lost it."""
         for ranges in (self.pushed, self.committing):
             for begin, stop in ranges.within(start, end):
                 self._account.bytes -= ranges.remove(begin, stop)
@@ -102,14 +102,13 @@ class Changes:
         self.committing.clear()
 
     def commit_failed(self) -> None:
-        """The same bytes belong to the next Commit."""
+        """Move the ranges of a failed Commit back to ``pushed``, for the next Commit."""
         for start, end in self.committing:
             self._account.bytes += self.pushed.add(start, end)
         self.commit_done()
 
     def drop(self, start: int, end: int = FOREVER) -> None:
-        """These bytes are not changes any more: they were truncated, or replaced by those of a
-        server."""
+        """Stop tracking a range that was truncated, or replaced by data from a server."""
         for ranges in self._sets():
             self._account.bytes -= ranges.remove(start, end)
 
@@ -118,8 +117,8 @@ class Changes:
 
 
 def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
-    """Group ranges by the write request that takes them: each request is for one chunk, and small
-    scattered ranges share it."""
+    """Group ranges into write requests. Each request is for one chunk, and small scattered ranges
+    share a request."""
     batch: list[Range] = []
     left_bytes = 0
     for piece in chain.from_iterable(split_range(start, end) for start, end in ranges):
@@ -135,7 +134,7 @@ def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
 
 
 def only_batch(ranges: IntervalSet) -> list[Range]:
-    """The ranges, if they are small and one write request takes them all; otherwise none."""
+    """The ranges, if they are small and fit in one write request; otherwise an empty list."""
     batch = ranges.listed(WRITE_RANGES_MAX) if ranges.bytes <= WRITE_SCATTERED_MAX_BYTES else []
     is_one = batch and batch[0][0] // CHUNK_BYTES == (batch[-1][1] - 1) // CHUNK_BYTES
     return batch if is_one else []
@@ -150,7 +149,7 @@ def placed(batch: Sequence[Range]) -> tuple[int, list[tuple[int, int]]]:
 
 
 def split_range(start: int, end: int) -> Iterator[Range]:
-    """Split a range at chunk boundaries, and at the most that one frame carries."""
+    """Split a range at chunk boundaries and at the maximum payload of a frame."""
     while start < end:
         limit = min((start // CHUNK_BYTES + 1) * CHUNK_BYTES, start + FRAME_PAYLOAD_MAX_BYTES)
         stop = min(end, limit)

@@ -1,11 +1,10 @@
-"""The state of one file whose bytes are cached or changed here, shared by all its open files.
+"""The state of one file with cached or changed data, shared by all its open files.
 
-Concurrency: every method runs without an await, so it finds and leaves a consistent file.
-Operations that must not overlap (a Commit, a truncation, a flush) hold ``lock``. Pushes in the
-background do not, and are kept out by `Quiesced`. ``changes`` (`dirty_ranges.py`) says how far each
-changed byte has come; ``valid`` says which cached bytes are valid, changed ones included. A fetch
-in flight is registered in ``fetches``, and must not store bytes that are written or truncated
-meanwhile.
+Concurrency: no method awaits, so each finds and leaves the file consistent. Operations that must
+not overlap (Commit, truncation, flush) hold ``lock``. Background pushes do not hold it; `Quiesced`
+excludes them. ``changes`` (`dirty_ranges.py`) has the write-back stage of each changed byte, and
+``valid`` has the valid cached ranges, including changed ones. A fetch in flight is registered in
+``fetches`` and must not store data that is written or truncated meanwhile.
 """
 
 from collections.abc import Container, Iterable
@@ -31,27 +30,29 @@ class File:
     """One file. ``size`` is what applications on this mount see; ``server_size`` is committed."""
 
     held_in = 0
-    """The session in which the file was held exclusively when its deferred bytes were written: they
-    are sent in no other, since another client may have changed it since. 0: in any, as no server
-    knows the file."""
+    """The session that held the write lease when the deferred data was written. The data is sent
+    only in that session, since another client may have changed the file afterwards. 0: any session,
+    because no server knows the file yet."""
 
     is_staging = False
-    """Its deferred bytes are being sent. What is overwritten meanwhile is sent later."""
+    """Whether the deferred data is being sent. Data that is overwritten meanwhile is sent later."""
 
     syncing = 0
-    """How many callers wait for its bytes to be on stable storage."""
+    """The number of callers waiting for the data to reach stable storage."""
 
     reading = 0
-    """How many reads that began under a promise are in progress."""
+    """The number of reads in progress that began under a lease."""
 
     is_kept_elsewhere = False
-    """This machine has its changed bytes in another place, and they will be dropped here."""
+    """Whether the changed data is stored elsewhere on this machine and will be dropped from this
+    cache."""
 
     is_removed_here = False
-    """This mount has removed its last name. Cached attributes do not outlast a disconnection."""
+    """Whether this mount removed the last name. Cached attributes do not survive a
+    disconnection."""
 
     is_whole_here = False
-    """It was opened as a whole file, and probably will be again: so it is not forgotten."""
+    """Whether the file was opened as a whole file. It probably will be again, so it is retained."""
 
     def __init__(
         self,
@@ -61,45 +62,45 @@ class File:
         deferred: Container[int],
         errors: WritebackErrors,
     ) -> None:
-        """``blocks``, ``account``, ``deferred`` and ``errors`` are those of all files: see
+        """All files share ``blocks``, ``account``, ``deferred`` and ``errors``: see
         `file_table.py`."""
         self.inode = attributes.inode
         self.openings = 0
         self.mappable = 0
-        """How many of the open files may write back pages of a mapping."""
+        """The number of open files that may write back pages of a mapping."""
         self.paged = 0
-        """For how many of the open files the kernel caches pages."""
+        """The number of open files for which the kernel caches pages."""
         self.lock = QuickLock()
         self.appending = QuickLock()
         self.quiesced = 0
         self.failure: TideError | None = None
-        """The error of a write in the background; a flush tries again."""
+        """The error of a background write. A flush retries the write."""
         self.error_reported = False
-        """An application got the error that its changes could not be stored."""
+        """Whether an application was told by an error that the changes could not be stored."""
         self.lost: Loss | None = None
         """Changes that will be dropped as soon as no operation on the file is in progress."""
 
         self.locked_in: int | None = None
-        """The session that holds locks on it, if there are locks: changes are sent in no other."""
+        """The session that holds locks on the file, if any. Changes are sent only in that
+        session."""
         self.fence = 0
-        """The fencing token of its writes: the highest one of those locks, or one that replaced
-        it."""
+        """The fencing token for writes: the highest token of the locks, or its replacement."""
 
         self.size = attributes.size
         self.server_size = attributes.size
         self.server_mtime_ns = attributes.mtime_ns
         self.version = attributes.data_version
-        """The data version of the clean bytes. The kernel's pages are valid if theirs is the
-        same."""
+        """The data version of the clean data. The kernel's pages are valid if their version equals
+        it."""
         self.kernel_version = 0
         self.seen_change = attributes.change
         self.mtime_ns: int | None = None
         """The time of the last write, while there are uncommitted changes."""
 
         self.inline = _is_inline(attributes)
-        """Whether its bytes are stored in its inode, as of ``version``; None: not known."""
+        """Whether the data is stored in the inode, as of ``version``. None: unknown."""
         self.inline_base: int | None = None
-        """If set: its inline bytes were taken over for chunk 0, at that data version."""
+        """The data version at which the inline data was moved to chunk 0, if it was."""
         self.carried = IntervalSet()
 
         self.valid = IntervalSet()
@@ -110,7 +111,8 @@ class File:
         self.reserved: dict[int, Reservation] = {}
         self.unsynced = Unsynced()
         self.sync_all = attributes.size > 0
-        """Chunks may have unsynced writes of other clients, or of this one that are not noted."""
+        """Whether chunks may have unsynced writes by other clients, or untracked writes by this
+        one."""
         self.pushes = trio.lowlevel.ParkingLot()
         self.readers = trio.lowlevel.ParkingLot()
         self._blocks = blocks
@@ -118,20 +120,20 @@ class File:
         self._errors = errors
 
     def check_not_lost(self) -> None:
-        """TideError when its changes must not be sent any more."""
+        """Raise TideError if the changes must not be sent."""
         if self.lost is not None:
             raise self.lost.error
 
     def read_ended(self, count: int = 1) -> None:
-        """So many reads have ended."""
+        """Record that ``count`` reads have ended."""
         self.reading -= count
         if not self.reading:
             self.readers.unpark_all()
 
     @property
     def has_deferred(self) -> bool:
-        """Whether it has deferred writes: changed bytes that need chunks and belong to a change in
-        the modification log."""
+        """Whether the file has deferred writes: changed data that needs chunks and belongs to a
+        change in the write-back log."""
         return self.inode in self._deferred
 
     @property
@@ -140,7 +142,7 @@ class File:
         return bool(self.changes) and not self.is_kept_elsewhere
 
     def report_loss(self, error: TideError) -> None:
-        """Changes were dropped: report the error to all who have the file open."""
+        """Report to every open file that changes were dropped."""
         self._errors.add([self.inode], error)
 
     @property
@@ -155,13 +157,12 @@ class File:
 
     @property
     def leaves_inode(self) -> bool:
-        """Whether the next Commit deletes inline bytes, which are on stable storage in the
-        inode."""
+        """Whether the next Commit deletes inline data, which is on stable storage in the inode."""
         return self.inline_base is not None and self.server_size > 0
 
     @property
     def is_blank(self) -> bool:
-        """Whether it has no state but what the servers have."""
+        """Whether the file has no local state beyond what the servers have."""
         return not (
             self.is_whole_here
             or self.valid
@@ -190,15 +191,15 @@ class File:
         )
 
     def is_in_doubt(self, session: int) -> bool:
-        """Whether it has bytes that were written under the promise of another session: if others
-        have written since, they are given up."""
+        """Whether the file has data that was written under the lease of another session. That data
+        is discarded if other clients have written since."""
         return self.has_deferred and self.held_in not in (0, session)
 
     # --- attributes from the servers
 
     def see(self, attributes: Attributes) -> None:
-        """Attributes came from a server. If another client has changed the file, clean bytes are
-        dropped."""
+        """Apply attributes from a server. Drops clean data if another client has changed the
+        file."""
         if attributes.change < self.seen_change:
             return
         self.seen_change = attributes.change
@@ -212,10 +213,9 @@ class File:
         self._take_size(attributes.size)
 
     def see_own(self, attributes: Attributes, base: int) -> None:
-        """Attributes came in the reply to a change of the bytes by this client, which had version
-        ``base`` then.
+        """Apply the attributes in the reply to this client's own change of data version ``base``.
 
-        If that was the only change, the clean bytes are those of the new version.
+        If that was the only change, the clean data remains valid for the new version.
         """
         if attributes.data_version <= base + 1 and attributes.change >= self.seen_change:
             if self.kernel_version == base:
@@ -233,23 +233,23 @@ class File:
         self.size = shown
 
     def replace(self, attributes: Attributes) -> None:
-        """The file is held exclusively, and this client has replaced its whole content by inline
-        bytes, none of which are cached here."""
+        """Record that this client, under a write lease, has replaced the whole contents by inline
+        data that is not cached."""
         self.drop_clean()
         self.layout.forget()
         self.see_own(attributes, self.version)
         self.inline, self.sync_all = True, False
 
     def invalidate(self) -> None:
-        """Its state here may be wrong: the next attributes from a server are accepted in any
-        case."""
+        """Invalidate the cached state, so that the next attributes from a server are always
+        accepted."""
         self.seen_change = 0
         self.version = 0
         self.inline = None
         self.drop_clean()
 
     def renumber(self, inode: int) -> None:
-        """It has a new inode number. Clean bytes are dropped."""
+        """Give the file a new inode number, and drop its clean data."""
         self.drop_clean()
         kept = [(start, bytes(self.get(start, end))) for start, end in self.valid]
         self._forget_valid(0, FOREVER)
@@ -258,10 +258,10 @@ class File:
             self._blocks.put(inode, start, data, pinned=True)
             self.valid.add(start, start + len(data))
 
-    # --- bytes
+    # --- data
 
     def write(self, offset: int, data: Buffer, now_ns: int) -> None:
-        """An application writes. The caller has checked that there is room."""
+        """Apply an application's write. The caller has checked that the cache has space."""
         end = offset + len(data)
         self._blocks.put(self.inode, offset, data, pinned=True)
         self.valid.add(offset, end)
@@ -275,7 +275,7 @@ class File:
         self.error_reported = False
 
     def store(self, fetch: Fetch, offset: int, data: Buffer) -> None:
-        """Fetched bytes arrived: store those that are wanted and not cached yet."""
+        """Store the parts of fetched data that are still wanted and not yet cached."""
         view = memoryview(data)
         for start, end in fetch.wanted.within(offset, offset + len(view)):
             for begin, stop in self.valid.gaps(start, end):
@@ -284,19 +284,18 @@ class File:
                 self.valid.add(begin, stop)
 
     def store_content(self, content: Buffer) -> None:
-        """The whole content of an inline file arrived, of the present version."""
+        """Store the whole contents of an inline file, which must be of the current version."""
         fetch = Fetch(0, min(self.server_size, len(content)))
         self.store(fetch, 0, memoryview(content)[: fetch.end])
 
     def store_zeros(self, start: int, end: int) -> None:
-        """Bytes after the committed end that were not written are zeros."""
+        """Store zeros for an unwritten range past the committed end."""
         self.store(Fetch(start, end), start, bytes(end - start))
 
     def carry(self, size: int) -> None:
-        """Take over the inline bytes below ``size`` as changes, for chunk 0; zeros where none are
-        cached.
+        """Turn the inline data below ``size`` into changes for chunk 0, with zeros where uncached.
 
-        (The chunk may have other bytes, from an earlier attempt.)
+        The zeros are needed because the chunk may contain other data from an earlier attempt.
         """
         for start, end in self.valid.gaps(0, size):
             self.store_zeros(start, end)
@@ -304,15 +303,15 @@ class File:
             self.carried.add(start, end)
 
     def leave_inode(self) -> None:
-        """From now on all bytes of a new file need chunks. No server knows the file, and all its
-        bytes are cached."""
+        """Switch a new file from inline data to chunks. No server knows the file yet, and all its
+        data is cached."""
         if self.inline is not False:
             self.inline = False
             self._change_again(0, min(self.size, INLINE_MAX_BYTES))
 
     def write_again(self, index: int) -> bool:
-        """Make the unsynced bytes of a chunk changes again, as far as they are cached; whether all
-        of them are."""
+        """Mark the cached unsynced data of a chunk dirty again. Returns whether all of it was
+        cached."""
         complete = True
         for start, end in self.unsynced.ranges_of(index):
             complete = complete and self.valid.covers(start, end)
@@ -325,7 +324,7 @@ class File:
         return complete
 
     def _change_again(self, start: int, end: int) -> list[Range]:
-        """Make valid bytes changes; the ranges that were none before."""
+        """Mark a valid range as changed. Returns the parts that were clean."""
         ranges = self.changes.pinned_ranges(start, end).gaps(start, end)
         for begin, stop in ranges:
             self.changes.write(begin, stop)
@@ -334,7 +333,7 @@ class File:
         return ranges
 
     def uncarry(self) -> None:
-        """The inline bytes that were taken over are outdated."""
+        """Discard the inline data that was moved to chunk 0, because it is outdated."""
         for start, end in self.carried:
             self.changes.drop(start, end)
             self._forget_valid(start, end)
@@ -349,14 +348,14 @@ class File:
         return self._blocks.lend(self.inode, ranges)
 
     def settle(self, start: int, end: int) -> None:
-        """Changes in this range may be committed: unpin the blocks without changes."""
+        """Unpin the blocks of a range that have no changes left."""
         for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
             begin = index * CACHE_BLOCK_BYTES
             if not self.changes.pinned(begin, begin + CACHE_BLOCK_BYTES):
                 self._blocks.unpin(self.inode, index)
 
     def cut(self, size: int) -> None:
-        """The file was truncated (or extended) to ``size``: later bytes are gone."""
+        """Truncate (or extend) the cached file to ``size``."""
         pinned = self.changes.pinned_ranges()
         self.changes.drop(size)
         self.unsynced.drop(size, FOREVER)
@@ -369,19 +368,19 @@ class File:
             self.mtime_ns = None
 
     def punch(self, start: int, end: int) -> None:
-        """The range is a hole on the servers from the next version on."""
+        """Record that the range is a hole on the servers from the next version on."""
         self.unsynced.drop(start, end)
         self.forget_clean(start, end)
 
     def forget_clean(self, start: int, end: int) -> None:
-        """Drop cached bytes of a range that are not changes."""
+        """Drop the clean cached data of a range."""
         for begin, stop in self.changes.pinned_ranges(start, end).gaps(start, end):
             self._forget_valid(begin, stop)
 
     def drop_clean(
         self, start: int = 0, end: int = FOREVER, *, keep_unsynced: bool = False
     ) -> None:
-        """Drop all clean bytes of a range; with ``keep_unsynced``, only those that are synced."""
+        """Drop the clean data of a range; with ``keep_unsynced``, only data that is synced."""
         pinned = self.changes.pinned_ranges(start, end)
         for begin, stop in self.unsynced.ranges.within(start, end) if keep_unsynced else ():
             pinned.add(begin, stop)
@@ -391,13 +390,12 @@ class File:
         self.stop_fetching()
 
     def stop_fetching(self) -> None:
-        """Fetches in flight may return bytes of another version: ignore them."""
+        """Ignore the fetches in flight, which may return data of another version."""
         for fetch in self.fetches:
             fetch.wanted.clear()
 
     def drop_changes(self, begin: int = 0) -> None:
-        """Drop changes from ``begin`` on that could not be written; that was reported, or will
-        be."""
+        """Drop unwritable changes from ``begin`` on. The error was or will be reported."""
         pinned = self.changes.pinned_ranges()
         self.changes.drop(begin)
         if not self.changes:
@@ -412,7 +410,7 @@ class File:
         self.size = max(self.server_size, self.changes.end)
 
     def forget(self) -> None:
-        """Drop all its cached bytes."""
+        """Drop all cached data of the file."""
         self._forget_valid(0, FOREVER)
 
     def _forget_valid(self, start: int, end: int) -> None:
@@ -427,16 +425,16 @@ class File:
 
 
 def _is_inline(attributes: Attributes) -> bool | None:
-    """Whether the bytes of a file are stored in its inode, as far as its attributes tell."""
+    """Whether a file's data is stored in its inode. None if the attributes do not show that."""
     if attributes.size == 0:
         return True
     return False if attributes.stored_bytes > INLINE_MAX_BYTES else None
 
 
 class Quiesced:
-    """A file of which nothing is sent in the background: for a flush, a truncation or a Commit.
+    """Suspends the background pushes of a file, for a flush, a truncation or a Commit.
 
-    Keeps new pushes out, and waits for those under way.
+    Blocks new pushes, and waits for those in flight.
     """
 
     def __init__(self, file: File) -> None:

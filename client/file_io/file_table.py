@@ -1,4 +1,4 @@
-"""The files that a mount knows: open, changed, or idle with clean bytes in the cache."""
+"""The table of a mount's files: open, changed, or idle with clean data in the cache."""
 
 from collections import OrderedDict
 from collections.abc import Container
@@ -12,8 +12,8 @@ from .writeback_errors import WritebackErrors
 
 
 class FileTable:
-    """All files of a mount. Idle ones (not open, without changes) are kept for their clean bytes,
-    up to FILES_IDLE_MAX; the least recently used are dropped first."""
+    """All files of a mount. Up to FILES_IDLE_MAX idle files (not open, unchanged) are retained for
+    their clean data; the least recently used is evicted first."""
 
     def __init__(
         self,
@@ -22,8 +22,8 @@ class FileTable:
         deferred: Container[int] = (),
         errors: WritebackErrors | None = None,
     ) -> None:
-        """``deferred``: the files with deferred writes. ``errors`` gets the errors of lost
-        changes."""
+        """``deferred`` contains the inodes with deferred writes. ``errors`` receives the errors of
+        lost changes."""
         self.deferred = deferred
         self.errors = WritebackErrors() if errors is None else errors
         self.account = Account()
@@ -37,12 +37,12 @@ class FileTable:
         return self._files.get(inode)
 
     def is_inline(self, inode: int) -> bool:
-        """Whether its bytes are certainly in the inode, provided that it is held exclusively."""
+        """Whether a file's data is certainly in its inode, provided that a write lease is held."""
         file = self._files.get(inode)
         return file is not None and file.inline is True and file.inline_base is None
 
     def get(self, attributes: Attributes) -> File:
-        """The file, created if need be. The attributes have just come from a server."""
+        """Return the file, creating it if necessary. The attributes must be fresh from a server."""
         file = self._files.get(attributes.inode)
         if file is None:
             file = self._files[attributes.inode] = File(
@@ -61,7 +61,7 @@ class FileTable:
         self._idle.pop(file.inode, None)
 
     def released(self, file: File) -> None:
-        """One open file less; the file may have become idle."""
+        """Record that an open file was closed. The file may become idle."""
         file.openings -= 1
         if file.openings == 0:
             if file.is_blank:
@@ -85,7 +85,7 @@ class FileTable:
             self._idle.pop(inode, None)
 
     def renumber(self, old: int, new: int) -> File | None:
-        """A file has a new inode number; the file, if it is known."""
+        """Give a file a new inode number. Returns the file, if it is known."""
         file = self._files.pop(old, None)
         if file is not None:
             file.renumber(new)

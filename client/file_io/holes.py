@@ -1,7 +1,7 @@
-"""Holes in files: fallocate(2) makes them, lseek(2) finds them.
+"""Creates holes for fallocate(2) and finds them for lseek(2).
 
-The metaserver deletes whole chunks; in partial chunks zeros are written. After a crash in between,
-a byte is unchanged or zero.
+The metaserver deletes whole chunks; partial chunks are overwritten with zeros. After a crash
+between the two steps, each byte is either unchanged or zero.
 """
 
 import os
@@ -18,17 +18,17 @@ _ZEROS = memoryview(bytes(WRITE_BEHIND_BYTES))
 
 
 class Holes:
-    """Makes and finds holes in all files of a mount."""
+    """Creates and finds holes in all files of a mount."""
 
     def __init__(self, backend: Backend, writer: Writer) -> None:
         self._backend = backend
         self._writer = writer
 
-    # --- making holes -------------------------------------------------------------------------
+    # --- creating holes -----------------------------------------------------------------------
 
     async def zero(self, file: File, start: int, end: int, size: int) -> None:
-        """Bytes ``start`` to ``end - 1`` are zeros when this returns, up to the end of the file;
-        its size is at least ``size``."""
+        """Zero the bytes ``start`` to ``end - 1``, up to the end of the file, and extend the file
+        to at least ``size``."""
         if size <= file.size and self._lies_within_one_chunk(file, start, end):
             await self._write_zeros(file, start, end)
             return
@@ -53,7 +53,7 @@ class Holes:
         )
 
     async def _punch(self, file: File, start: int, end: int, size: int) -> int:
-        """Let the metaserver delete whole chunks; the size of the file after that."""
+        """Have the metaserver delete whole chunks. Returns the new size of the file."""
         async with self._writer.at_rest(file):
             file.check_not_lost()
             base = file.version
@@ -63,7 +63,7 @@ class Holes:
             file.layout.forget()
             file.punch(start, end)
             file.see_own(attributes, base)
-            # Without chunks it is inline again.
+            # A file without chunks is inline again.
             file.inline = False if attributes.stored_bytes > INLINE_MAX_BYTES else None
             self._backend.absorb(attributes, own=True)
         return attributes.size
@@ -74,7 +74,7 @@ class Holes:
         return not reply.inline and any(begin < end for begin, _ in reply.ranges)
 
     async def _write_zeros(self, file: File, start: int, end: int) -> None:
-        """Write zeros, without a change of the size."""
+        """Write zeros without changing the size."""
         while start < min(end, file.size):
             length = WRITE_BEHIND_BYTES - start % WRITE_BEHIND_BYTES
             if not self._writer.has_space(length):
@@ -88,10 +88,10 @@ class Holes:
     # --- finding holes ------------------------------------------------------------------------
 
     async def seek(self, file: File, offset: int, whence: int) -> int:
-        """The start of the next data or hole, at ``offset`` or after it.
+        """Find the start of the next data or hole at or after ``offset``.
 
-        NO_SUCH_POSITION after the end of the file, or when there is no more data. A hole is at
-        least as large as a chunk, except the one with which every file ends.
+        Raises NO_SUCH_POSITION past the end of the file, or if no data follows. A hole is at least
+        as large as a chunk, except for the implicit hole at the end of every file.
         """
         at = offset
         while True:
@@ -123,6 +123,6 @@ def _edges(start: int, end: int) -> list[Range]:
 
 
 def _first(data: IntervalSet, start: int, end: int, whence: int) -> int | None:
-    """The first position in the range that holds data, or that does not; None: there is none."""
+    """The first offset of data or of a hole in the range, according to ``whence``; or None."""
     found = data.within(start, end) if whence == os.SEEK_DATA else data.gaps(start, end)
     return found[0][0] if found else None

@@ -1,7 +1,7 @@
-"""The layout of a file: where its chunks are, as far as it is known here.
+"""The cached layout of a file: the locations of its chunks.
 
-A layout is fetched when it is needed, and kept until it proves outdated. A layout for reading stays
-valid when chunk versions rise; one for writing names the version that was granted.
+A layout is fetched on demand and cached until it proves outdated. A read layout stays valid when
+chunk versions rise; a write layout names the version that was granted.
 """
 
 import msgspec
@@ -27,8 +27,8 @@ PLACEMENT_ERRORS = frozenset(
 
 
 class Slot:
-    """The place of a chunk. ``making`` is held by the first write to a fresh chunk: others wait
-    until it exists. ``granted``: it may be written at this version."""
+    """The location of one chunk. The first write to a fresh chunk holds ``making``, so that other
+    writes wait until the chunk exists. ``granted``: the chunk may be written at this version."""
 
     __slots__ = ("granted", "making", "place")
 
@@ -38,20 +38,20 @@ class Slot:
         self.making = QuickLock() if place.fresh else None
 
     def is_same(self, other: "Slot") -> bool:
-        """Whether it is the same chunk at the same version."""
+        """Whether both slots have the same chunk at the same version."""
         return (self.place.handle, self.place.version) == (
             other.place.handle,
             other.place.version,
         )
 
     def made(self) -> None:
-        """The chunk exists on all its replicas."""
+        """Record that the chunk exists on all its replicas."""
         self.place = msgspec.structs.replace(self.place, fresh=False)
         self.making = None
 
 
 class FileLayout:
-    """The chunks of one file by index; None is a hole. ``lock``: for one request at a time."""
+    """The chunks of one file by index; None is a hole. ``lock`` serialises layout requests."""
 
     __slots__ = ("_slots", "lock")
 
@@ -63,15 +63,15 @@ class FileLayout:
         return index in self._slots
 
     def is_stored(self, start: int, end: int) -> bool:
-        """Whether a range lies in chunks that the file has, as far as is known, so that a write
-        there takes no more room. The file must have no uncommitted chunks."""
+        """Whether a range is known to lie in existing chunks, so that writing it needs no more
+        space. The file must have no uncommitted chunks."""
         return all(
             slot is not None and not slot.place.fresh
             for slot in map(self._slots.get, range(start // CHUNK_BYTES, -(-end // CHUNK_BYTES)))
         )
 
     def readable(self, index: int) -> ChunkPlace | None:
-        """The place of a known chunk; None for a hole."""
+        """The location of a known chunk; None for a hole."""
         slot = self._slots[index]
         return None if slot is None or slot.place.fresh else slot.place
 
@@ -81,7 +81,7 @@ class FileLayout:
         return slot if slot is not None and slot.granted else None
 
     def put(self, first: int, count: int, places: list[ChunkPlace], *, granted: bool) -> None:
-        """The reply to a request for ``count`` chunks from ``first`` on."""
+        """Store the reply to a request for ``count`` chunks from ``first`` on."""
         for index in range(first, first + count):
             slot = self._slots.get(index)
             if granted or slot is None or not slot.granted:
@@ -101,19 +101,19 @@ class FileLayout:
             del self._slots[index]
 
     def grown(self, before: int) -> None:
-        """The file has grown from the size ``before``. Its last chunk may still have bytes after
-        that, which were truncated: the servers drop them when a client asks for the layout."""
+        """Record that the file has grown from size ``before``. Its last chunk may still hold
+        truncated data past that size, which the servers drop when a client requests the layout."""
         slot = self._slots.get(before // CHUNK_BYTES)
         if slot is not None and not slot.granted and before % CHUNK_BYTES:
             self.forget_slot(slot)
 
     def cut(self, index: int) -> None:
-        """The file has grown beyond this chunk, which was not written to its end. The servers cut
-        off what may be there, and refuse writes under the present grant."""
+        """Drop the slot of a partly written chunk beyond which the file has grown. The servers
+        truncate the rest of the chunk, and refuse writes under the current grant."""
         self._slots.pop(index, None)
 
     def forget_range(self, first: int, last: int) -> None:
-        """Reading these chunks failed: drop their slots, except those of fresh chunks."""
+        """Drop the slots of chunks that could not be read, except for fresh chunks."""
         for index in range(first, last + 1):
             slot = self._slots.get(index)
             if slot is None or not slot.place.fresh:
@@ -124,5 +124,5 @@ class FileLayout:
 
 
 def question(index: int, last: int) -> int:
-    """How many chunks to request when ``index`` is needed, in a file whose last one is ``last``."""
+    """How many chunks to request when ``index`` is needed and ``last`` is the file's last chunk."""
     return max(1, min(LAYOUT_CHUNKS_MAX, last - index + 1))

@@ -24,21 +24,21 @@ class Written(NamedTuple):
     """A chunk with uncommitted bytes."""
 
     handle: int
-    version: int  # the oldest one at which such bytes were written
+    version: int  # the oldest version at which the data was written
 
 
 class Reservation(NamedTuple):
     """A fresh chunk that is not yet part of the file."""
 
     handle: int
-    session: int  # the reservation is void when that has expired
+    session: int  # the reservation is void once this session has expired
 
 
 class Loss:
-    """Changes from ``start`` on that must not be sent any more. They were made, for instance, under
-    a lock that is lost, so that another client may hold it.
+    """Changes from ``start`` on that must not be sent, for example because they were made under a
+    lost lock that another client may now hold.
 
-    ``reported``: the error is reported to all who have the file open in another way.
+    ``reported``: the error reaches all open files by another route.
     """
 
     __slots__ = ("error", "over", "reported", "start")

@@ -1,4 +1,4 @@
-"""Pushes changed bytes to all replicas of their chunks."""
+"""Pushes changed data to all replicas of its chunks."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -26,30 +26,29 @@ R = TypeVar("R", bound=Message)
 
 
 async def give_back(backend: Backend, handle: int, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
-    """A reserved chunk will not be used. It must be deleted: it may have bytes, or get some late,
-    that nobody may ever read, and the next client that writes there would get the same chunk."""
+    """Have an unused reserved chunk deleted. It may hold, or later receive, data that must never be
+    read, and the next client to write at that offset would get the same chunk."""
     await send_quietly(backend, ReportFailure(handle, 0, []), timeout_ms)
 
 
 async def send_quietly(
     backend: Backend, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS
 ) -> R | None:
-    """Send a request after a failure, if a server answers soon; errors are ignored."""
+    """Send a best-effort request after a failure, with a short timeout. Errors are ignored."""
     with trio.move_on_after(timeout_ms / 1000, shield=True), suppress(TideError):
         return await backend.meta.call(request)
     return None
 
 
 class Pusher:
-    """Pushes for all files of a mount, and maintains ``written`` and ``unsynced`` of each."""
+    """Pushes data for all files of a mount, and maintains their ``written`` and ``unsynced``."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
     async def push(self, file: File, ranges: Sequence[Range]) -> None:
-        """Push ranges of one chunk, which are marked as ``pushing``. All replicas have them when
-        this returns."""
+        """Push ranges of one chunk, already marked as ``pushing``, to all its replicas."""
         index = ranges[0][0] // CHUNK_BYTES
         retry = self._backend.retry()
         await self.prepare(file)
@@ -84,23 +83,23 @@ class Pusher:
                     return
 
     async def _gets_space(self, error: TideError) -> bool:
-        """Whether a write was refused only because the trash has not given its room back yet."""
+        """Whether a write was refused only because the trash has not yet released its space."""
         if error.code is not Code.NO_SPACE:
             return False
         space = await send_quietly(self._backend, GetSpace(ROOT, was_refused=True))
         return space is not None and space.grows_soon
 
     def _check_held(self, file: File) -> None:
-        """SESSION_EXPIRED when another client may have written to the file since: its bytes must
-        not be overwritten."""
+        """Raise SESSION_EXPIRED if another client may have written to the file meanwhile, since its
+        data must not be overwritten."""
         if file.is_in_doubt(self._backend.meta.session):
             raise TideError(
-                Code.SESSION_EXPIRED, f"inode {file.inode} was held exclusively in another session"
+                Code.SESSION_EXPIRED, f"another session held the lease on inode {file.inode}"
             )
 
     async def push_head(self, file: File) -> bool:
-        """Before the first chunks of an inline file are committed: push the bytes that replace its
-        inline ones. False when some of them are still being pushed."""
+        """Push the data that replaces a file's inline data, before its first chunks are committed.
+        Returns False if part of that data is still being pushed."""
         if file.inline_base is None:
             return True
         while head := file.changes.dirty.within(0, INLINE_MAX_BYTES):
@@ -118,7 +117,7 @@ class Pusher:
         return not file.changes.pushing.intersects(0, INLINE_MAX_BYTES)
 
     async def prepare(self, file: File) -> None:
-        """Before the first chunk of an inline file is written: take over its inline bytes."""
+        """Move a file's inline data to chunk 0, before its first chunk is written."""
         if _has_chunks(file):
             return
         async with file.layout.lock:
@@ -132,21 +131,21 @@ class Pusher:
                 if not reply.inline:
                     return
                 file.store_content(content)
-                # The file may be larger by now. There are no bytes after its content.
+                # The file may have grown meanwhile, but has no data past ``content``.
                 inline_size = min(file.server_size, len(content))
             used_before = 0 in file.reserved
             file.carry(min(file.size, INLINE_MAX_BYTES) if used_before else inline_size)
             file.inline_base = file.version
 
     def redo_all(self, file: File) -> None:
-        """The session has expired: push all uncommitted bytes again."""
+        """Mark all uncommitted data for another push, as after the session has expired."""
         file.changes.redo(0, FOREVER)
         file.written.clear()
         file.layout.forget()
 
     def void_reservations(self, file: File, *, living: bool = False) -> None:
-        """Push the bytes again that are in chunks which were reserved in an expired session; with
-        ``living``, those in all reserved chunks."""
+        """Mark for another push the data in chunks that an expired session reserved; with
+        ``living``, the data in all reserved chunks."""
         session = self._backend.meta.session
         for index, reservation in list(file.reserved.items()):
             if living or reservation.session != session:
@@ -173,7 +172,7 @@ class Pusher:
         return slot
 
     async def granted(self, file: File, index: int) -> ChunkPlace | None:
-        """Request a grant to write a chunk; its place."""
+        """Request a write grant for a chunk, and return its location."""
         async with file.layout.lock:
             slot = file.layout.writable(index)
             if slot is not None:
@@ -204,14 +203,13 @@ class Pusher:
         reservation = file.reserved.pop(index)
         self._backend.meta.committed(file.inode, index, reservation.handle)
 
-    # --- bytes
+    # --- data
 
     async def _send(self, file: File, slot: Slot, ranges: Sequence[Range], *, sync: bool) -> bool:
-        """Send ranges; whether the chunk is still in the same place.
+        """Send ranges. Returns whether the chunk's location is still current.
 
-        Meanwhile the index may have got another chunk, or the chunk another grant. A server that is
-        not part of that grant, and does not have the chunk, would create a fresh one at the old
-        version.
+        Meanwhile the index may have been given another chunk, or the chunk another grant. A server
+        that is outside that grant and lacks the chunk would create a fresh one at the old version.
         """
         index = slot.place.index
         if slot.making is not None:
@@ -223,7 +221,7 @@ class Pusher:
         return current is None or current.is_same(slot)
 
     async def _make(self, file: File, slot: Slot, ranges: Sequence[Range], *, sync: bool) -> bool:
-        """The first write to a fresh chunk, otherwise as ``_send``."""
+        """Send the first write to a fresh chunk. Returns whether its location is still current."""
         index = slot.place.index
         if file.layout.writable(index) is not slot:
             return False
@@ -246,7 +244,8 @@ class Pusher:
             loan.give_back()
 
     async def grant_anew(self, file: File) -> None:
-        """Get grants for all chunks of the file: those of an expired session are void then."""
+        """Get new grants for all chunks of the file, which voids the grants of an expired
+        session."""
         retry = self._backend.retry()
         while True:
             try:
@@ -265,29 +264,30 @@ class Pusher:
                 return
 
     def lose(self, file: File, slot: Slot) -> None:
-        """A replica failed: get a new layout, and push the uncommitted bytes of the chunk again."""
+        """After a replica failed, drop the slot and mark the chunk's uncommitted data dirty
+        again."""
         file.layout.forget_slot(slot)
         self.redo(file, slot.place.index)
 
     def redo(self, file: File, index: int) -> None:
-        """Push the uncommitted bytes of a chunk again."""
+        """Mark the uncommitted data of a chunk for another push."""
         file.changes.redo(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
         file.written.pop(index, None)
 
 
 async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> None:
-    """A chunkserver refused the fencing token of a write, as it has seen a higher one. Return when
-    the write may be tried again; TideError: the lock is lost.
+    """Handle a chunkserver's refusal of a fencing token that is lower than one it has seen. Returns
+    when the write may be retried; raises TideError if the lock is lost.
 
-    A higher token alone does not prove that. Locks on different ranges of a file are held at the
-    same time, each with its own token, and so are shared locks. So the metaservers are asked. While
-    the session lives and holds locks on the file, its writes carry the higher token. That is as
-    safe: if the session ends before such a write arrives, the next holder of a lock on the same
-    bytes gets a token that is higher still.
+    A higher token alone does not prove that the lock is lost: shared locks, and locks on different
+    ranges, are held concurrently, each with its own token. So the metaservers are queried. While
+    the session is alive and holds locks on the file, its writes carry the higher token. This is
+    equally safe: if the session ends before such a write arrives, the next holder of a lock on the
+    same range gets a still higher token.
     """
     session = file.locked_in
     if session is None:
-        return  # unlocked meanwhile: what is written now needs no lock
+        return  # unlocked meanwhile: further writes need no lock
     held = await meta.call(GetSessionLocks(session), session=session)
     file.check_not_lost()
     if file.inode not in dict(held.tokens):
@@ -296,7 +296,7 @@ async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> Non
 
 
 def _highest_token_seen(refusal: TideError) -> int:
-    """The number behind the last colon of a chunkserver's FENCED."""
+    """The number after the last colon of a chunkserver's FENCED error."""
     try:
         return int(refusal.detail.rpartition(":")[2])
     except ValueError:
@@ -304,8 +304,8 @@ def _highest_token_seen(refusal: TideError) -> int:
 
 
 def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
-    """Whether an fsync waits for exactly these bytes: then their write can sync them as well. (A
-    crash may have lost some bytes that were sent before: the ``Syncer`` detects that.)"""
+    """Whether an fsync waits for exactly these ranges, so that their write can also sync them. (The
+    ``Syncer`` detects whether a crash has lost data that was sent earlier.)"""
     changes = file.changes
     return (
         file.syncing > 0
@@ -315,7 +315,7 @@ def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
 
 
 def note_written(file: File, place: ChunkPlace) -> None:
-    """The chunk has uncommitted bytes."""
+    """Record that the chunk has uncommitted data."""
     before = file.written.get(place.index)
     if before is None:
         file.written[place.index] = Written(place.handle, place.version)
@@ -324,7 +324,7 @@ def note_written(file: File, place: ChunkPlace) -> None:
 
 
 def _check_still_inline(file: File, layout: Layout) -> None:
-    """LAYOUT_CHANGED when inline bytes were taken over, and another client has changed the file."""
+    """Raise LAYOUT_CHANGED if another client changed the file after its inline data was moved."""
     if file.inline_base is None:
         return
     fresh = all(place.fresh for place in layout.chunks)

@@ -1,8 +1,7 @@
-"""Reads bytes from the servers: into the cache, with read-ahead, or past it.
+"""Reads file data from the servers: into the cache, with read-ahead, or bypassing the cache.
 
-Each fetch is registered with its file while it is in flight. A second reader waits for it instead
-of fetching the same bytes, and bytes that are written or truncated meanwhile are not overwritten
-when it arrives.
+Each fetch is registered with its file while it is in flight. A second reader waits for that fetch
+instead of repeating it, and its reply does not overwrite data written or truncated meanwhile.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from .layout import PLACEMENT_ERRORS, question
 from .pending import Fetch
 
 FETCH_MAX_BYTES = READ_AHEAD_BYTES // 4
-_BEING_SENT = "others have changed the file, and changes of this machine are being sent first"
+_BEING_SENT = "another client has changed the file, and local changes are being sent first"
 _ZEROS = memoryview(bytes(FETCH_MAX_BYTES))
 
 
 class Reader:
-    """Reads for all files of a mount."""
+    """Reads data for all files of a mount."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
     def read(self, file: File, offset: int, length: int, unit_bytes: int) -> MaybeAwaitable[Buffer]:
-        """The bytes, fewer at the end of the file; at once when they are cached."""
+        """Read a range, short at the end of the file. Returns without waiting if it is cached."""
         end = min(offset + length, file.size)
         if offset >= end:
             return b""
@@ -47,11 +46,11 @@ class Reader:
     def ask(
         self, file: File, offset: int, length: int, unit_bytes: int, *, keep: bool = True
     ) -> Awaitable[Buffer] | None:
-        """As ``wait``, without a task. None when it takes more than one request to a chunkserver,
-        or when some of the bytes are being fetched already.
+        """Fast path of ``wait`` that needs no task. Returns None if the read needs more than one
+        chunkserver request, or if part of the range is already being fetched.
 
-        Without ``keep`` the bytes are cached here only if more were fetched than asked for: the
-        kernel caches them, and copies cost more than all the rest of a large read.
+        Without ``keep``, the data is cached only if more was fetched than requested: the kernel
+        caches it, and copying costs more than all the rest of a large read.
         """
         if file.inline is not False:
             return None
@@ -79,7 +78,7 @@ class Reader:
         passes = not keep and (first, last) == (begin, stop) == (offset, end)
 
         def learn(found: Sequence[Buffer]) -> MaybeAwaitable[Buffer]:
-            # Without a write or a change of size meanwhile, the reply is what the file has.
+            # Unless the file was written or resized meanwhile, the reply is its current data.
             if passes and fetch.wanted.covers(first, last) and file.size - offset >= length:
                 return found[0] if len(found) == 1 else b"".join(found)
             self._store(file, fetch, found)
@@ -91,7 +90,7 @@ class Reader:
         return finally_(then(asked, learn, failed), lambda: _is_over(file, fetch))
 
     def read_new(self, file: File, offset: int, length: int) -> Buffer:
-        """The bytes of a file that no server knows yet: those that were not written are zeros."""
+        """Read from a file that no server knows yet. Unwritten ranges read as zeros."""
         end = min(offset + length, file.size)
         if offset >= end:
             return b""
@@ -100,7 +99,7 @@ class Reader:
         return file.get(offset, end)
 
     async def wait(self, file: File, start: int, length: int, unit_bytes: int) -> Buffer:
-        """The bytes, with as many requests as that takes."""
+        """Read a range, with as many requests as necessary."""
         end = start + length
         while not file.valid.covers(start, min(end, file.size)):
             await self._fill(file, start, min(end, file.size), unit_bytes)
@@ -120,14 +119,13 @@ class Reader:
                 first = last
 
     async def read_through(self, file: File, offset: int, length: int) -> Buffer:
-        """The committed bytes as the servers have them now, up to the end of the file there.
-        Uncommitted changes of this mount are not included, since another mount might not see them
-        afterwards."""
+        """Read the committed data from the servers, up to the end of the file as they have it.
+        Uncommitted changes of this mount are excluded, since another mount might never see them."""
         file.layout.forget_read()
         return b"".join(await self._bytes(file, offset, offset + length, newest=True))
 
     async def fetch(self, file: File, start: int, end: int) -> list[Buffer]:
-        """The committed bytes of a range within the file, which are not cached here."""
+        """Fetch the committed data of a range within the file, without caching it."""
         return await self._bytes(file, start, end)
 
     async def _fill(self, file: File, start: int, end: int, unit_bytes: int) -> None:
@@ -170,8 +168,8 @@ class Reader:
     async def _bytes(
         self, file: File, start: int, end: int, *, newest: bool = False
     ) -> list[Buffer]:
-        """The committed bytes of the range, zeros in holes. ``newest``: use no cached layout, and
-        stop at the end of the file."""
+        """Fetch the committed data of a range, with zeros for holes. With ``newest``, bypass the
+        cached layout and stop at the end of the file."""
         retry = self._backend.retry()
         while True:
             version = file.version
@@ -185,21 +183,23 @@ class Reader:
                 if places is not None and file.inline is not None:
                     stop = min(end, file.server_size) if newest else end
                     return await self._from_chunks(places, start, stop)
-                if file.version == version:  # what was answered is not taken
+                if file.version == version:  # the attributes in the reply were not applied
                     await retry.pause(TideError(Code.LAYOUT_CHANGED, _BEING_SENT))
             except TideError as error:
                 if error.code is Code.NOT_CACHED:
-                    file.inline = None  # this machine has answered, which does not know it
+                    # the reply came from the offline emulation, which does not know
+                    file.inline = None
                 if error.code not in PLACEMENT_ERRORS:
                     raise
                 file.layout.forget_range(start // CHUNK_BYTES, max(end - 1, start) // CHUNK_BYTES)
                 await retry.pause(error)
 
     async def _content(self, file: File) -> tuple[memoryview | None, int]:
-        """The inline bytes, None when the file has chunks; and its size at the same version."""
+        """The inline data (None if the file has chunks), and the file's size at the same
+        version."""
         reply, content = await self._backend.meta.exchange(GetContent(file.inode, 0))
         self._backend.absorb(reply.attributes)
-        is_current = reply.attributes.data_version == file.version  # else we have changed it
+        is_current = reply.attributes.data_version == file.version  # else changed locally
         if is_current:
             file.inline = reply.inline
         if not reply.inline:
@@ -211,8 +211,8 @@ class Reader:
     async def _places(
         self, file: File, start: int, end: int, newest: bool
     ) -> list[ChunkPlace | None] | None:
-        """The places of the chunks of a range, None for a hole; or None when the file has changed
-        meanwhile."""
+        """The chunk locations of a range, with None for each hole. Returns None if the file has
+        changed meanwhile."""
         first, last = start // CHUNK_BYTES, max(end - 1, start) // CHUNK_BYTES
         layout = file.layout
         wanted = range(first, last + 1)
@@ -266,6 +266,6 @@ def _zeros(length: int) -> list[Buffer]:
 
 
 def _cut_out(content: memoryview, start: int, end: int) -> list[Buffer]:
-    """A range of a file that begins with ``content`` and goes on with zeros."""
+    """Extract a range from a file that consists of ``content`` followed by zeros."""
     piece = content[start:end]
     return [piece, *_zeros(end - start - len(piece))]

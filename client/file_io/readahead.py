@@ -1,7 +1,7 @@
-"""When to read ahead, and how far: in a file, and from one small file to the next. Pure.
+"""Decides when and how far to read ahead, within a file and across small files. Pure.
 
-The window within a file is for mode ``nfs``. Under promises the kernel reads ahead, as far as
-``client/mount/process.py`` tells it.
+The window within a file is for mode ``nfs``. Under leases the kernel reads ahead, by the amount
+that ``client/mount/process.py`` configures.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -14,15 +14,15 @@ RANDOM_UNIT_BYTES = 4096
 
 
 FILES_IN_A_ROW = 4
-"""After so many small files of one directory, the next ones are fetched too."""
+"""After this many small files of one directory were read, the following files are prefetched."""
 
 
 class ReadAhead:
     """The read-ahead window of one open file.
 
-    A reader that continues where it stopped is sequential: each time its window is doubled, up to
-    READ_AHEAD_BYTES. A jump closes it. Small steps forward count as sequential, since the kernel's
-    own read-ahead asks out of order.
+    A reader that continues where it stopped is sequential, and its window doubles each time, up to
+    READ_AHEAD_BYTES. A seek resets the window. Small forward steps count as sequential, since the
+    kernel's own read-ahead sends requests out of order.
     """
 
     __slots__ = ("_ahead", "_next", "_window")
@@ -33,9 +33,9 @@ class ReadAhead:
         self._ahead = 0
 
     def follow(self, offset: int, length: int) -> Range | None:
-        """A read takes place: the range behind it to fetch now, None for a random reader.
+        """Record a read, and return the range to prefetch; None for a random reader.
 
-        There is a new range only when half of the last one was used, so that fetches stay large.
+        A new range is returned only once half of the last was used, so that fetches stay large.
         """
         end = offset + length
         if abs(offset - self._next) > max(self._window, FIRST_WINDOW_BYTES):
@@ -50,10 +50,10 @@ class ReadAhead:
         return (start, self._ahead) if start < self._ahead else None
 
     def unit_bytes(self, size: int, cache_bytes: int) -> int:
-        """To which unit a missing range of a file of that size is rounded.
+        """The unit to which a missing range is rounded, in a file of this size.
 
-        If the file easily fits the cache, a random reader gets the whole checksum block, which its
-        chunkserver reads and verifies anyway: so the file is cached soon.
+        If the file easily fits in the cache, a random reader fetches whole checksum blocks, which
+        the chunkserver reads and verifies anyway. The file is then soon cached.
         """
         if self._window:
             return CACHE_BLOCK_BYTES
@@ -61,10 +61,10 @@ class ReadAhead:
 
 
 class DirectoryReadAhead:
-    """Finds the small files that will be read next, as grep(1) or a compiler reads a directory."""
+    """Predicts the small files that a program such as grep(1) or a compiler will read next."""
 
     def __init__(self, names: Callable[[int], Iterable[int]]) -> None:
-        """``names``: the inodes that are known in a directory, in its order."""
+        """``names`` returns the known inodes of a directory, in directory order."""
         self._names = names
         self._directory = 0
         self._count = 0
@@ -74,13 +74,14 @@ class DirectoryReadAhead:
         self._fetched = 0
         """How many files of the directory were fetched ahead."""
         self._unread: set[int] = set()
-        """Those of them that nobody has read yet."""
+        """The prefetched files that have not been read yet."""
 
     def next_in(self, directory: int) -> Iterator[int]:
-        """One more file of the directory was read, and had to be fetched: those to fetch with it.
+        """Record a cache miss on a file of the directory, and return the files to prefetch.
 
-        Each inode comes once. When that does not help they all come again, less and less often: at
-        each power of two of the count. If it helped in the directory before, they come at once.
+        Each inode is returned once. If misses continue, all are returned again whenever the number
+        of misses reaches a power of two. If prefetching helped in the previous directory, it starts
+        at the first miss.
         """
         if directory != self._directory:
             self._enter(directory)
@@ -100,10 +101,10 @@ class DirectoryReadAhead:
         self._unread.clear()
 
     def fetched(self, inodes: Sequence[int]) -> None:
-        """These files were fetched ahead."""
+        """Record that these files were prefetched."""
         self._fetched += len(inodes)
         self._unread.update(inodes)
 
     def was_read(self, inode: int) -> None:
-        """Somebody reads a file, which was there."""
+        """Record a read of a file that was already cached."""
         self._unread.discard(inode)

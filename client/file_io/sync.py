@@ -1,10 +1,9 @@
 """Syncs chunks to stable storage, for fsync(2).
 
-A client must keep bytes until they are committed, not until they are synced. So if every replica of
-a chunk loses power in between, the writes since its last sync may be lost. The chunkservers report
-that (see SyncChunk), as NFSv3 does with its write verifier (RFC 1813 section 3.3.21). Then the
-bytes that are still cached are written again. Only bytes that are not cached any more are lost,
-which is reported as an error, once.
+A client must retain data until it is committed, not until it is synced. If every replica of a chunk
+loses power in between, the writes since its last sync may be lost. The chunkservers report this
+(see SyncChunk), as NFSv3 does with its write verifier (RFC 1813 section 3.3.21). Data that is still
+cached is then written again. Only evicted data is lost, and that is reported as an error, once.
 """
 
 from collections.abc import Awaitable, Callable
@@ -25,7 +24,7 @@ from .unstable_writes import UnsyncedChunk
 
 
 class Syncer:
-    """Syncs for all files of a mount. The caller holds the file's lock."""
+    """Syncs chunks for all files of a mount. The caller holds the file's lock."""
 
     def __init__(
         self, backend: Backend, pusher: Pusher, claim: Callable[[File], Awaitable[None]]
@@ -36,11 +35,12 @@ class Syncer:
         self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
     async def sync(self, file: File, retry: Retry | None = None) -> None:
-        """All chunks that were written since the last sync are on stable storage; or some bytes
-        have become dirty again (``changes.redone``), and must be pushed and synced once more.
+        """Sync all chunks that were written since the last sync. If data becomes dirty again
+        (``changes.redone``), the caller must push and sync once more.
 
-        DEVICE_ERROR, once, when a crash of all replicas may have lost bytes of this client that are
-        not cached any more. ``retry``: of a caller that repeats the push and the sync.
+        Raises DEVICE_ERROR, once, if a crash of all replicas may have lost data that this client
+        wrote and has evicted. ``retry`` is the state of a caller that repeats the push and the
+        sync.
         """
         if file.sync_all and file.inline is not True:
             for place in await self._all_places(file):
@@ -78,7 +78,7 @@ class Syncer:
             raise
 
     async def _repair(self, file: File, chunk: UnsyncedChunk, error: TideError) -> None:
-        """A replica failed, or lost bytes: write the cached ones again under a new grant."""
+        """After a replica failed or lost data, rewrite the cached data under a new grant."""
         index = chunk.place.index
         slot = file.layout.writable(index)
         if slot is not None:
@@ -89,17 +89,17 @@ class Syncer:
         if is_committed and await self._is_replaced(file, chunk):
             file.unsynced.forget(index)
             return
-        # To write bytes again is a change like any other, and needs the exclusive promise.
+        # A rewrite is a change like any other, and needs the write lease.
         await self._claim(file)
         if file.unsynced.ranges_of(index) and file.write_again(index):
             file.unsynced.chunks.pop(index, None)
             return
         if error.code is Code.OUT_OF_ORDER:
             _give_up(file, index, error)
-            return  # the lost bytes were truncated, or were not of this client
+            return  # the lost data was truncated, or written by another client
         place = await self._pusher.granted(file, index)
         if place is None or place.handle != chunk.place.handle:
-            # The file has another chunk there, or a hole: this one was truncated.
+            # The file has another chunk or a hole at this index, so this chunk was truncated.
             file.unsynced.forget(index)
         elif place.fresh:
             _give_up(file, index, error)
@@ -107,8 +107,8 @@ class Syncer:
             file.unsynced.chunks[index] = chunk.at(place)
 
     async def _is_replaced(self, file: File, chunk: UnsyncedChunk) -> bool:
-        """Whether the file has another chunk or a hole in place of this chunk: then another client
-        has replaced or truncated the bytes."""
+        """Whether the file has another chunk or a hole in place of this chunk, which means that
+        another client has replaced or truncated the data."""
         reply = await fetch_layout(self._backend, file.inode, chunk.place.index, 1)
         self._backend.absorb(reply.attributes)
         return all(place.handle != chunk.place.handle for place in reply.chunks)
@@ -122,7 +122,7 @@ class Syncer:
 
 
 def _give_up(file: File, index: int, error: TideError) -> None:
-    """All replicas lost bytes that are not cached any more."""
+    """Stop syncing a chunk. Raises DEVICE_ERROR if all replicas lost data that is not cached."""
     file.unsynced.chunks.pop(index, None)
     lost: list[Range] = file.unsynced.take_ranges(index)
     if lost:

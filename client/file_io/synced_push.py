@@ -1,8 +1,8 @@
-"""The usual fsync of a database: one request pushes a few bytes and syncs them.
+"""Fast path for a database's typical fsync: one request pushes a little data and syncs it.
 
-It needs no task. The request is sent where the kernel's is read, and the kernel is answered where
-the reply is read. This is only the first attempt of the usual case: whatever is left after it is
-done by a flush (`writeback.py`).
+It needs no task: the request is sent by the code that reads the kernel's request, and the kernel is
+answered by the code that reads the reply. This is only a first attempt at the common case. A flush
+(`writeback.py`) does any remaining work.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from .push import Pusher, note_written
 
 
 def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bool] | None:
-    """Push and sync the deferred bytes of a file; whether all its bytes are on stable storage then.
-    They are not committed. None: this takes more than one request, or has to wait.
+    """Push and sync the deferred data of a file, without committing it. The future tells whether
+    all data is then on stable storage. Returns None if that needs several requests or must wait.
 
-    It goes on if the caller gives up.
+    The push continues if the caller is cancelled.
     """
     if not _is_ready(backend, file):
         return None
@@ -36,7 +36,7 @@ def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bo
 
 
 def _is_ready(backend: Backend, file: File) -> bool:
-    """Whether only dirty bytes have to be synced, and they may go to chunks that the file has."""
+    """Whether only dirty data has to be synced, and it may be written to existing chunks."""
     return (
         file.inline is False
         and not (file.failure or file.lost or file.sync_all or file.reserved)
@@ -47,7 +47,7 @@ def _is_ready(backend: Backend, file: File) -> bool:
 
 
 class _SyncedPush:
-    """One of them. It holds the file's lock, and keeps other pushes out, as a flush does."""
+    """One push with a sync. Like a flush, it holds the file's lock and excludes other pushes."""
 
     __slots__ = ("_backend", "_file", "_loan", "_pusher", "_ranges", "_slot", "outcome")
 
@@ -63,7 +63,7 @@ class _SyncedPush:
         self._loan = file.lend(ranges)
 
     def send(self) -> bool:
-        """False: nothing was sent."""
+        """Send the request. Returns False if nothing was sent."""
         file, ranges = self._file, self._ranges
         file.lock.acquire_nowait()
         file.quiesced += 1
@@ -84,7 +84,8 @@ class _SyncedPush:
             self._backend.nursery.start_soon(self._go_on, rest)
 
     async def _go_on(self, rest: Rest) -> None:
-        """Any error is left to the flush, which meets it again unless it has passed."""
+        """Finish the write in a task. An error is left to the flush, which hits it again if it
+        persists."""
         arrived = False
         try:
             await rest()

@@ -1,5 +1,4 @@
-"""Unstable writes (RFC 1813 section 3.3.7): bytes on chunkservers that may not be on stable
-storage. Pure."""
+"""Tracks unstable writes (RFC 1813 section 3.3.7): pushed data that is not yet synced. Pure."""
 
 from typing import NamedTuple
 
@@ -9,20 +8,20 @@ from ..cache.intervals import IntervalSet, Range
 
 
 class UnsyncedChunk(NamedTuple):
-    """A chunk with such bytes. ``since``: the oldest version at which this client wrote some of
-    them; 0: they are from other clients, or not noted."""
+    """A chunk with unsynced data. ``since`` is the oldest version at which this client wrote any of
+    it; 0 if other clients wrote it or the writes were not tracked."""
 
     place: ChunkPlace
     since: int
 
     def at(self, place: ChunkPlace) -> "UnsyncedChunk":
-        """The same bytes, at another version or on other replicas."""
+        """The same unsynced data, at another version or on other replicas."""
         return UnsyncedChunk(place, self.since)
 
 
 class Unsynced:
-    """Chunks to be synced; and ``ranges``: the bytes that this client wrote, which must be written
-    again if all replicas lose power before that."""
+    """The chunks of a file that need a sync. ``ranges`` has the data that this client wrote, which
+    must be rewritten if all replicas lose power before the sync."""
 
     __slots__ = ("chunks", "ranges")
 
@@ -34,7 +33,7 @@ class Unsynced:
         return bool(self.chunks)
 
     def note(self, place: ChunkPlace, start: int, end: int) -> None:
-        """This client has written a range of the file to a chunk."""
+        """Record that this client has written a range of the file to a chunk."""
         known = self.chunks.get(place.index)
         if known is None or known.place.handle != place.handle or not known.since:
             known = UnsyncedChunk(place, place.version)
@@ -42,21 +41,22 @@ class Unsynced:
         self.ranges.add(start, end)
 
     def note_all(self, place: ChunkPlace) -> None:
-        """Any client may have written to this chunk."""
+        """Record that any client may have written to this chunk."""
         self.chunks.setdefault(place.index, UnsyncedChunk(place, 0))
 
     def ranges_of(self, index: int) -> list[Range]:
-        """The unstable bytes of this client in a chunk."""
+        """The unsynced ranges that this client wrote to a chunk."""
         return self.ranges.within(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
 
     def take_ranges(self, index: int) -> list[Range]:
-        """As ``ranges_of``; they are being synced. Later writes are noted anew."""
+        """Remove and return a chunk's unsynced ranges, to sync them. Later writes are tracked
+        anew."""
         taken = self.ranges_of(index)
         self.ranges.remove(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
         return taken
 
     def put_back(self, chunk: UnsyncedChunk, ranges: list[Range]) -> None:
-        """The sync of a chunk failed."""
+        """Restore a chunk and its ranges after its sync failed."""
         newer = self.chunks.get(chunk.place.index)
         if newer is None:
             self.chunks[chunk.place.index] = chunk
@@ -67,12 +67,12 @@ class Unsynced:
             self.ranges.add(start, end)
 
     def forget(self, index: int) -> None:
-        """The chunk does not belong to the file any more."""
+        """Stop tracking a chunk that was removed from the file."""
         self.chunks.pop(index, None)
         self.take_ranges(index)
 
     def drop(self, start: int, end: int) -> None:
-        """These bytes were removed from the file, with the chunks that lie in the range."""
+        """Stop tracking a range that was removed from the file, and the chunks within it."""
         self.ranges.remove(start, end)
         first, stop = -(-start // CHUNK_BYTES), end // CHUNK_BYTES
         for index in [index for index in self.chunks if first <= index < stop]:

@@ -1,18 +1,18 @@
-"""Writes changed bytes back to the servers: write-behind, flush, fsync, truncation.
+"""Writes changed data back to the servers: write-behind, flush, fsync, truncation.
 
     write ── 1 MiB in a row is dirty ──> push to chunkservers ── 16 MiB pushed ──> Commit
     close, fsync ──> push all ──> (fsync: SyncChunk on every replica) ──> Commit
 
-Bytes stay in the cache until their Commit was answered. So after any failure before that (of a
-replica, a layout, or a session with its reservations) they are pushed again. A small file is stored
+Data stays in the cache until its Commit is acknowledged, so it can be pushed again after any
+earlier failure (of a replica, a layout, or a session with its reservations). A small file is stored
 in its inode: its dirty ranges are the patches of one Commit.
 
-Inline bytes are on stable storage, in the replicated log. When a chunk takes them over it is synced
-before the Commit that deletes them from the inode.
+Inline data is on stable storage, in the operation log. When it moves to a chunk, the chunk is
+synced before the Commit that deletes the data from the inode.
 
-A flush, a Commit and a truncation hold the file's ``lock``. Pushes do not: several run at the same
-time, and a flush or truncation first keeps new ones out and waits for those in flight (`Quiesced`).
-No byte is ever in two pushes.
+A flush, a Commit and a truncation hold the file's ``lock``. Pushes do not: several run
+concurrently, and a flush or truncation first blocks new pushes and waits for those in flight
+(`Quiesced`). No byte is ever in two pushes.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ from .sync import Syncer
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000
 HANDLED_BY_FLUSH = frozenset({Code.LAYOUT_CHANGED, Code.SESSION_EXPIRED})
-"""Not errors for an application: the bytes are still cached. A flush, which keeps pushes out, gets
-the present state of the file and writes them again."""
+"""Errors that are not reported to applications, because the data is still cached. A flush, which
+excludes pushes, fetches the current state of the file and rewrites the data."""
 
 
 class Writer:
@@ -58,22 +58,22 @@ class Writer:
         self.committer = Committer(backend, self.pusher)
         self._busy = 0  # pushes and commits in the background
         self._pushes: dict[File, set[trio.CancelScope]] = {}
-        """Those in the background."""
+        """The cancel scopes of each file's background pushes."""
         self._space = trio.lowlevel.ParkingLot()
         self._pinned_max_bytes = files.blocks.capacity_bytes * 3 // 4
 
-    # --- room for changes
+    # --- cache space for changes
 
     def has_space(self, length: int) -> bool:
-        """Whether so many more bytes may become dirty now."""
+        """Whether ``length`` more bytes may become dirty now."""
         return (
             self._files.account.bytes + length <= DIRTY_MAX_BYTES
             and self._files.blocks.pinned_bytes + length <= self._pinned_max_bytes
         )
 
     async def wait_space(self, length: int) -> None:
-        """Return when they may. Changes that cannot be written do not count: their errors were, or
-        will be, reported."""
+        """Wait until ``length`` more bytes may become dirty. Changes that cannot be written do not
+        count: their errors were or will be reported."""
         while not self.has_space(length):
             if self._busy:
                 await self._space.park()
@@ -86,8 +86,7 @@ class Writer:
     # --- in the background
 
     def written(self, file: File, offset: int) -> None:
-        """The byte at ``offset`` became dirty: push the dirty bytes around it, if there are
-        enough."""
+        """After a write at ``offset``, push the dirty range around it if that is large enough."""
         if file.changes.dirty.bytes < WRITE_BEHIND_BYTES or file.quiesced or file.failure:
             return
         around = file.changes.dirty.around(offset)
@@ -108,7 +107,8 @@ class Writer:
             scope.cancel()
 
     def _stoppable(self, file: File) -> AbstractContextManager[None]:
-        """For background work that ``stop_pushes`` cancels, also before its task has started."""
+        """A scope for background work that ``stop_pushes`` can cancel, even before its task
+        starts."""
         scope = trio.CancelScope()
         self._pushes.setdefault(file, set()).add(scope)
 
@@ -148,7 +148,7 @@ class Writer:
                 file.failure = file.failure or error
 
     async def _commit_behind(self, file: File) -> None:
-        """Commit the pushed bytes while the application writes more."""
+        """Commit the pushed data while the application continues to write."""
         before = file.changes.redone
         try:
             if await self.pusher.push_head(file):
@@ -183,9 +183,8 @@ class Writer:
     # --- for applications
 
     async def flush(self, file: File, *, sync: bool = False) -> None:
-        """All present changes are committed when this returns; with ``sync``, also on stable
-        storage on every replica. An error in the background does not count if the bytes could be
-        written now."""
+        """Commit all current changes; with ``sync``, also put them on stable storage on every
+        replica. An earlier background error is ignored if the data can be written now."""
         file.syncing += sync
         try:
             await self._flush(file, sync=sync)
@@ -200,11 +199,12 @@ class Writer:
             file.failure = None
 
     async def overwrite(self, file: File) -> bool:
-        """Overwritten bytes are on stable storage on every replica; they are not committed yet.
-        False: this needs a ``flush``.
+        """Put overwritten data on stable storage on every replica, without committing it. Returns
+        False if a ``flush`` is needed.
 
-        Nothing may be asked here that the modification log precedes, such as which chunks the file
-        has: to send the log takes the file's lock."""
+        This must send no request that is ordered after the write-back log, such as a query for the
+        file's chunks, because sending the log takes the file's lock.
+        """
         file.syncing += 1
         try:
             async with file.lock, Quiesced(file):
@@ -224,8 +224,8 @@ class Writer:
             file.syncing -= 1
 
     async def write_back(self, file: File) -> None:
-        """As ``flush``, for callers other than applications: errors are still to be reported to
-        these."""
+        """Commit all changes for an internal caller. Errors remain to be reported to
+        applications."""
         await self._flush(file, sync=False)
         file.failure = None
 
@@ -253,10 +253,11 @@ class Writer:
                 reason = error
             await retry.pause(reason)
             file.check_not_lost()
-            await self._claim(file)  # others may have been promised it meanwhile
+            await self._claim(file)  # other sessions may have been granted leases meanwhile
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
-        """Incomplete if bytes have become dirty again (``changes.redone``)."""
+        """Make one attempt to flush. It is incomplete if data became dirty again
+        (``changes.redone``)."""
         file.check_not_lost()
         if file.modified and self.committer.fits_inline(file):
             await self.committer.patch(file)
@@ -269,7 +270,7 @@ class Writer:
             await self.committer.commit(file)
 
     async def push_all(self, file: File) -> None:
-        """Push all dirty bytes, several requests at a time."""
+        """Push all dirty data, several requests at a time."""
         if not file.changes.dirty:
             return
         failures: list[TideError] = []
@@ -306,8 +307,8 @@ class Writer:
 
     @asynccontextmanager
     async def at_rest(self, file: File) -> AsyncIterator[None]:
-        """All earlier writes are committed, and nothing is sent meanwhile: for changes of the file
-        that the servers make. Writes in the meantime come after them."""
+        """Commit all earlier writes and suspend write-back, while the servers change the file.
+        Writes made meanwhile are ordered after that change."""
         async with self._without_deferred(file):
             await self._flush_locked(file, sync=False)
             yield
@@ -330,23 +331,22 @@ class Writer:
                 file.cut(request.size)
                 if reply.attributes.change == change + 1:
                     file.see_own(reply.attributes, base)
-                else:  # the same size makes no new version: another client has made this one
+                else:  # an unchanged size creates no version, so another client created this one
                     file.see(reply.attributes)
                 if request.size == 0:
                     file.inline = True
             elif file.modified and (request.mtime_ns is not None or request.mtime_now):
-                # A later Commit of earlier writes must not change it again.
+                # A later Commit of earlier writes must not change the mtime again.
                 file.mtime_ns = reply.attributes.mtime_ns
         self._space.unpark_all()
         return reply
 
     async def _before_resize(self, file: File, size: int) -> None:
-        """Earlier writes must be committed first, since the servers truncate only bytes that they
-        know.
+        """Commit earlier writes before a resize, since the servers truncate only committed data.
 
-        When the new size is 0, bytes that are only in the cache need not be committed. Those that
-        were pushed to a reserved chunk must be: a later write would get the same chunk, with these
-        bytes in it.
+        If the new size is 0, data that is only in the cache need not be committed. Data that was
+        pushed to a reserved chunk must be: a later write would get the same chunk, with that data
+        in it.
         """
         try:
             if size or file.reserved:
@@ -356,28 +356,29 @@ class Writer:
                 raise  # a truncation to 0 must work on a full disk
 
     async def give_up(self, file: File, start: int = 0) -> None:
-        """Drop uncommitted changes from ``start`` on: nobody will ever read them, or they could not
-        be written and that was reported."""
+        """Discard uncommitted changes from ``start`` on, because they will never be read, or
+        because they could not be written and the error was reported."""
         if await self._drop(file, start):
             await self.committer.invalidate_others(file)
 
     async def abandon(self, file: File) -> None:
-        """Drop the uncommitted changes of a file that no other client has open, without waiting for
-        its pushes, and for the metaservers only briefly."""
+        """Discard the uncommitted changes of a file that no other client has open. Does not wait
+        for its pushes, and waits only briefly for the metaservers."""
         self.stop_pushes(file)
         async with file.lock, Quiesced(file):
             await self.committer.give_up(file, timeout_ms=ABANDON_TIMEOUT_MS)
         self._space.unpark_all()
 
     async def _drop(self, file: File, start: int) -> bool:
-        """Whether other clients must drop cached bytes."""
+        """Discard changes from ``start`` on. Returns whether other clients must drop cached
+        data."""
         async with file.lock, Quiesced(file):
             replaced = await self.committer.give_up(file, start)
         self._space.unpark_all()
         return replaced
 
     async def give_up_last(self, file: File) -> None:
-        """The same at the last close. Nothing is dropped if the file was opened again meanwhile."""
+        """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
         async with file.lock, Quiesced(file):
             replaced = file.openings == 1 and await self.committer.give_up(file)
         self._space.unpark_all()
@@ -385,9 +386,8 @@ class Writer:
             await self.committer.invalidate_others(file)
 
     def lose(self, file: File, error: TideError, start: int = 0, *, reported: bool = False) -> None:
-        """Uncommitted changes from ``start`` on must not be written any more: they will be dropped
-        soon. ``error`` is reported to all who have the file open, unless it is ``reported`` in
-        another way."""
+        """Mark the uncommitted changes from ``start`` on as lost, and drop them in the background.
+        ``error`` is reported to every open file, unless it is ``reported`` by another route."""
         if file.lost is None and (file.modified or file.reserved):
             file.lost = Loss(error, start, reported)
             self._backend.nursery.start_soon(self._drop_lost, file, file.lost)
@@ -404,12 +404,12 @@ class Writer:
             if is_missed and not loss.reported:
                 file.report_loss(loss.error)
             loss.over.set()
-        if replaced:  # which may wait for callers that wait for this
+        if replaced:  # only now: the invalidation may wait for callers that wait for ``loss.over``
             await self.committer.invalidate_others(file)
 
     @asynccontextmanager
     async def _without_deferred(self, file: File) -> AsyncIterator[None]:
-        """The file has no deferred writes, and nothing of it is sent meanwhile."""
+        """Flush the file's deferred writes, then lock it and suspend its pushes."""
         while True:
             if file.has_deferred:
                 await self._backend.reintegrator.flush()

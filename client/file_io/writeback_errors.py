@@ -1,13 +1,13 @@
-"""Errors of writes that had succeeded before: each open file reports them once. Pure.
+"""Reports write-back errors once to each open file. Pure.
 
 The rules are those of Linux's errseq_t (Documentation/filesystems/vfs.rst, "Handling errors during
-writeback"). Each open file or directory reports an error once, by its next write(2), fsync(2) or
-close(2). An error that nobody got yet is also reported by a file that is opened later. In Linux
-errors have numbers, and each open file keeps the last one that it reported. Here errors are few and
-open files many, so an error keeps the open files that must still report it.
+writeback"). Each open file or directory reports an error once, at its next write(2), fsync(2) or
+close(2). An error that has never been reported is also reported by a file that is opened later.
+Linux numbers the errors, and each open file stores the last number that it reported. Here errors
+are few and open files many, so each error stores the open files that must still report it.
 
 A close(2) does not report errors from before the open, as in nfs(5) for files that are open for
-reading. What nobody got is reported at the unmount.
+reading. Errors that were never reported are reported at unmount.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -16,8 +16,7 @@ from ...fs.errors import TideError
 
 
 class _Loss:
-    """An error, for all inodes that it concerns. ``waiting``: the open files that must still report
-    it."""
+    """One error, shared by all affected inodes. ``waiting`` has the open files yet to report it."""
 
     __slots__ = ("error", "is_reported", "waiting")
 
@@ -42,7 +41,7 @@ class WritebackErrors:
         return bool(self._last)
 
     def add(self, inodes: Collection[int], error: TideError) -> None:
-        """A change of these inodes is lost."""
+        """Record that a change to these inodes was lost."""
         loss = _Loss(error, self._open_on(inodes))
         for inode in inodes:
             self._last[inode] = loss
@@ -55,20 +54,20 @@ class WritebackErrors:
             raise TideError(loss.error.code, loss.error.detail)
 
     def reported(self, inode: int, opened: object, error: TideError) -> None:
-        """A call on ``opened`` fails with this error, which may be the one it must report."""
+        """Record that a call on ``opened`` fails with ``error``, which may be its pending error."""
         loss = self._last.get(inode)
         if loss is not None and loss.error.code is error.code:
             loss.waiting.discard(opened)
             loss.is_reported = True
 
     def not_reported(self, inode: int) -> None:
-        """The last report reached nobody, since its process has ended."""
+        """Undo the last report, which no application saw because its process had exited."""
         loss = self._last.get(inode)
         if loss is not None:
             loss.is_reported = False
 
     def closed(self, inode: int, opened: object) -> None:
-        """``opened`` is closed."""
+        """Record that ``opened`` was closed."""
         loss = self._last.get(inode)
         if loss is not None:
             loss.waiting.discard(opened)
@@ -76,7 +75,7 @@ class WritebackErrors:
                 del self._last[inode]
 
     def take_unreported(self) -> list[TideError]:
-        """The errors that were reported to nobody. They count as reported now."""
+        """Return the errors that were never reported, and mark them as reported."""
         found = []
         for loss in self._last.values():
             if not loss.is_reported:

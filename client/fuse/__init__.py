@@ -1,1 +1,1 @@
-"""The drivers: they translate between the kernel, or pyfuse3, and the vfs."""
+"""The FUSE drivers, which translate between the kernel (or pyfuse3) and the vfs."""

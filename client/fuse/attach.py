@@ -1,8 +1,8 @@
-"""Mounting and unmounting without libfuse: opens /dev/fuse and mounts it on a directory.
+"""Mounts and unmounts without libfuse: opens /dev/fuse and mounts it on a directory.
 
-Root mounts by mount(2), with the options of the kernel's Documentation/filesystems/fuse.rst. An
-ordinary user has it done by fusermount3, a set-user-id program, which passes the opened device back
-over a socket (SCM_RIGHTS; fuse(8) and libfuse's lib/mount.c say how it is asked).
+Root calls mount(2), with the options in the kernel's Documentation/filesystems/fuse.rst. Other
+users run fusermount3, a set-user-id program that passes the opened device back over a socket
+(SCM_RIGHTS; fuse(8) and libfuse's lib/mount.c describe its interface).
 """
 
 import ctypes
@@ -21,7 +21,7 @@ DEVICE = "/dev/fuse"
 SELINUX = "/sys/fs/selinux"
 USERS_SHOWN = 5
 COMMUNICATION = "_FUSE_COMMFD"
-"""The environment variable that tells fusermount3 its end of the socket."""
+"""The environment variable that gives fusermount3 its end of the socket."""
 
 # mount(2), sys/mount.h
 MS_RDONLY = 1
@@ -45,8 +45,8 @@ _ATIME_FLAGS = {
 def attach(point: str, name: str, options: MountOptions) -> int:
     """Mount, and return the descriptor of /dev/fuse (non-blocking, close-on-exec).
 
-    ``name``: for the list of mounts. NOT_PERMITTED with the reason of the kernel or of fusermount3;
-    NOT_SUPPORTED when this machine lacks something.
+    ``name`` appears in the mount table. Raises NOT_PERMITTED with the reason from the kernel or
+    fusermount3, or NOT_SUPPORTED if a prerequisite is missing on this machine.
     """
     check_rights(options)
     if os.geteuid() == 0:
@@ -55,7 +55,7 @@ def attach(point: str, name: str, options: MountOptions) -> int:
 
 
 def check_rights(options: MountOptions) -> None:
-    """NOT_PERMITTED when this user may not use some of the options."""
+    """Raise NOT_PERMITTED if this user may not use one of the options."""
     if os.geteuid() == 0:
         return
     for word, wanted in (
@@ -65,11 +65,11 @@ def check_rights(options: MountOptions) -> None:
         *((label, bool(getattr(options, label))) for label in LABELS),
     ):
         if wanted:
-            raise TideError(Code.NOT_PERMITTED, f"-o {word}: only root may mount with that")
+            raise TideError(Code.NOT_PERMITTED, f"-o {word}: only root may mount with this option")
 
 
 def open_to_others(options: MountOptions) -> bool:
-    """Whether other users than the one who mounts may use it."""
+    """Whether users other than the mounting user may access the mount."""
     return os.geteuid() == 0 if options.allow_other is None else options.allow_other
 
 
@@ -90,16 +90,16 @@ def flags_of(options: MountOptions) -> int:
 
 
 def labels_of(options: MountOptions) -> list[str]:
-    """The options for SELinux. Without SELinux they are left out, as mount(8) does."""
+    """The SELinux options. Like mount(8), this omits them on a system without SELinux."""
     if not os.path.isdir(SELINUX):
         return []
     return [f"{label}={value}" for label in LABELS if (value := getattr(options, label))]
 
 
 def words_of(name: str, options: MountOptions) -> list[str]:
-    """All options as libfuse and fusermount3 take them after ``-o``.
+    """All options in the form that libfuse and fusermount3 accept after ``-o``.
 
-    They have no words for relatime and strictatime, which the kernel ignores for FUSE.
+    Neither accepts relatime or strictatime, which the kernel ignores for FUSE.
     """
     source = mountinfo.source_of(name).replace("\\", "\\\\").replace(",", "\\,")
     words = [f"fsname={source}", "subtype=tidefs", "default_permissions"]
@@ -141,7 +141,7 @@ def _attach_as_root(point: str, name: str, options: MountOptions) -> int:
 
 
 def _mount(source: str, point: str, kind: str, flags: int, data: str) -> None:
-    """mount(2); OSError."""
+    """Call mount(2). Raises OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
     done = libc.mount(
         os.fsencode(source),
@@ -156,8 +156,8 @@ def _mount(source: str, point: str, kind: str, flags: int, data: str) -> None:
 
 
 def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
-    """Remount read-only or writable; OSError. A remount clears the flags that are not repeated,
-    except those about access times (mount(2))."""
+    """Remount read-only or writable. Raises OSError. A remount clears the flags that are not
+    repeated, except for the atime flags (mount(2))."""
     kept = {
         "nosuid": MS_NOSUID,
         "nodev": MS_NODEV,
@@ -170,7 +170,7 @@ def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
 
 def _in_words(error: OSError) -> str:
     if error.errno == errno.EPERM:
-        return "root lacks the right to mount here (a container needs --cap-add SYS_ADMIN)"
+        return "root lacks the capability to mount here (a container needs --cap-add SYS_ADMIN)"
     if error.errno == errno.ENODEV:
         return "the kernel has no FUSE: modprobe fuse"
     return error.strerror or str(error)
@@ -211,22 +211,25 @@ def _refused(point: str, reason: str) -> TideError:
 
 
 def detach(point: str, *, lazy: bool) -> None:
-    """Unmount; ``lazy``: also when it is in use, in which case it ends with its last user.
+    """Unmount. With ``lazy``, a busy mount is detached and ends when its last user does.
 
-    BUSY when it is in use, NOT_PERMITTED when this user may not, else DEVICE_ERROR.
+    Raises BUSY if the mount is in use, NOT_PERMITTED if this user may not unmount it, and
+    DEVICE_ERROR for any other failure.
     """
     unmount = _unmount_as_root if os.geteuid() == 0 else _unmount_as_user
     number, reason = unmount(point, lazy)
     if not number:
         return
     if number == errno.EBUSY:
-        raise TideError(Code.BUSY, f"{point} is in use{_users(point)}; close what is open there")
+        raise TideError(
+            Code.BUSY, f"{point} is in use{_users(point)}; close the files that are open in it"
+        )
     code = Code.NOT_PERMITTED if number == errno.EPERM else Code.DEVICE_ERROR
     raise TideError(code, f"{point} cannot be unmounted: {reason}")
 
 
 def _unmount_as_root(point: str, lazy: bool) -> tuple[int, str]:
-    """An errno and its reason; 0: it is unmounted."""
+    """Unmount with umount2(2). Returns the errno (0 on success) and its description."""
     try:
         helper_process.unmount(point, lazy=lazy)
     except OSError as error:
@@ -236,7 +239,7 @@ def _unmount_as_root(point: str, lazy: bool) -> tuple[int, str]:
 
 
 def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
-    """The same by fusermount3, which may unmount what its caller has mounted."""
+    """Unmount with fusermount3, which may unmount its caller's mounts. Returns errno and reason."""
     if shutil.which(mountinfo.FUSERMOUNT) is None:
         raise TideError(
             Code.NOT_SUPPORTED,
@@ -269,7 +272,8 @@ def process_ids() -> list[int]:
 
 
 def _uses(pid: int, point: str) -> bool:
-    """Whether a process has something open, or runs, below ``point``."""
+    """Whether a process has an open file, its executable, or its root or working directory below
+    ``point``."""
     links = [f"/proc/{pid}/cwd", f"/proc/{pid}/root", f"/proc/{pid}/exe"]
     try:
         links += [f"/proc/{pid}/fd/{name}" for name in os.listdir(f"/proc/{pid}/fd")]
@@ -278,5 +282,5 @@ def _uses(pid: int, point: str) -> bool:
             if target == point or target.startswith(point + "/"):
                 return True
     except OSError:
-        return False  # gone, or another user's
+        return False  # the process has exited, or belongs to another user
     return False

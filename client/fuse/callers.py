@@ -1,13 +1,13 @@
-"""What the thread that sent a request is doing, as far as /proc shows (proc(5)).
+"""Inspects the thread that sent a FUSE request, through /proc (proc(5)).
 
-A thread is named as in a request, by its number; 0 is a thread that has none on this machine, and
-nothing can be known of it.
+A thread is identified by the id in its request. Id 0 is a thread that has no id on this machine and
+cannot be inspected.
 
-Several answers depend on whether a thread *holds* a directory: whether it has the lock of that
-inode (``i_rwsem``). A thread that follows a path holds nothing: Linux does that in
-``link_path_walk`` (fs/namei.c), which asks for the right to search a directory before each name. A
-thread that makes or removes a name asks once more, for the right to write, when it holds the
-directory and has looked up its names.
+Several results depend on whether a thread *holds* a directory, that is, the lock of its inode
+(``i_rwsem``). A thread that resolves a path holds none: Linux does that in ``link_path_walk``
+(fs/namei.c), which checks search permission on the directory before each component. A thread that
+creates or removes a name also checks write permission, when it holds the directory and has looked
+up its names.
 """
 
 import os
@@ -20,7 +20,7 @@ import trio
 
 from ...fs.limits import KERNEL_HEARD_CHECK_US
 
-# --- its end -------------------------------------------------------------------------------------
+# --- whether the thread is terminating -----------------------------------------------------------
 
 
 def _mask(signals: Iterable[signal.Signals]) -> int:
@@ -34,7 +34,7 @@ _HARMLESS = _mask(
         *(signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU),
     ]
 )
-"""The signals whose default action ends no process (signal(7))."""
+"""The signals whose default action does not terminate a process (signal(7))."""
 
 _EXITING = 0x4
 """PF_EXITING of the kernel's task flags (<linux/sched.h>), the ninth field of proc_pid_stat(5)."""
@@ -43,8 +43,8 @@ _FLAGS_BEHIND_NAME = 6
 
 @lru_cache(maxsize=64)
 def process_of(thread: int) -> int:
-    """The process of a thread; 0: unknown. Linux reuses a number only after all others
-    (kernel/pid.c, ``idr_alloc_cyclic``), so the answer is cached."""
+    """The process id of a thread; 0 if unknown. The result is cached, since Linux reuses an id only
+    after all others (kernel/pid.c, ``idr_alloc_cyclic``)."""
     try:
         status = Path(f"/proc/{thread}/status").read_bytes()
     except OSError:
@@ -53,8 +53,8 @@ def process_of(thread: int) -> int:
 
 
 def is_dying(thread: int) -> bool:
-    """Whether a pending signal will end it. True for a thread of which nothing can be known, so
-    that it does not hang for ever."""
+    """Whether a pending signal will terminate the thread. True for a thread that cannot be
+    inspected, so that it does not hang for ever."""
     if not thread:
         return True
     try:
@@ -70,7 +70,7 @@ def is_dying(thread: int) -> bool:
 
 
 def is_exiting(thread: int) -> bool:
-    """Whether it has ended, so that no application sees the error of a close(2)."""
+    """Whether the thread is exiting, so that no application sees the error of a close(2)."""
     if not thread:
         return True
     try:
@@ -80,16 +80,17 @@ def is_exiting(thread: int) -> bool:
     return bool(int(stat.rpartition(")")[2].split()[_FLAGS_BEHIND_NAME]) & _EXITING)
 
 
-# --- whether it has processed a reply ------------------------------------------------------------
+# --- whether the thread has processed a reply ----------------------------------------------------
 
 PROCESSED_NS = 1_000_000
-"""After so much time on a CPU a thread has certainly done what it does first: process the reply."""
+"""After this much CPU time a thread has certainly processed the reply, which it does first."""
 
 
 async def wait_processed(thread: int) -> None:
-    """Return when a thread whose request was answered before has processed the reply.
+    """Wait until a thread whose request was already answered has processed the reply.
 
-    A reply makes it ready to run, and Linux lets it wait for nothing before it has done so.
+    A reply makes the thread runnable, and Linux does not block it again before it has processed the
+    reply.
     """
     began_ns = _run_ns(thread)
     while began_ns is not None:
@@ -105,7 +106,7 @@ def has_processed(thread: int) -> bool:
 
 
 def _run_ns(thread: int) -> int | None:
-    """How long it has run; None when it neither runs nor is ready to."""
+    """The CPU time of a thread; None if it is neither running nor runnable."""
     directory = Path(f"/proc/{thread}")
     try:
         if (directory / "stat").read_text().rpartition(")")[2].split()[0] != "R":
@@ -115,17 +116,17 @@ def _run_ns(thread: int) -> int | None:
         return None
 
 
-# --- the system call in which it waits -----------------------------------------------------------
+# --- the system call in which the thread is blocked ----------------------------------------------
 
 _NAMELESS_CALLS = {"x86_64": (78, 81, 190, 199, 217), "aarch64": (7, 16, 50, 61)}
 """getdents(2), getdents64(2), fsetxattr(2), fremovexattr(2) and fchdir(2)."""
 _TIMES_CALLS = {"x86_64": (261, 280), "aarch64": (88,)}
-"""futimesat(2) and utimensat(2). Without a path they are about an open file."""
+"""futimesat(2) and utimensat(2). Without a path they apply to an open file."""
 _OPEN_CALLS = {"x86_64": {2: 2, 257: 3}, "aarch64": {56: 3}}
-"""open(2) and openat(2), and which argument has the flags, counted from 1. Without O_CREAT they
-hold no directory."""
+"""open(2) and openat(2), with the position of the flags argument, counted from 1. Without O_CREAT
+they hold no directory."""
 _STAT_CALLS = {"x86_64": {5: 0, 262: 4, 332: 3}, "aarch64": {80: 0, 79: 4, 291: 3}}
-"""fstat(2), newfstatat(2) and statx(2), and which argument has the flags; 0: none has."""
+"""fstat(2), newfstatat(2) and statx(2), with the position of the flags argument (0: none)."""
 _AT_EMPTY_PATH = 0x1000
 _BIND_CALL = {"x86_64": 49, "aarch64": 200}
 _HOLDING_CALLS = {
@@ -135,14 +136,14 @@ _HOLDING_CALLS = {
     ),
     "aarch64": (*range(33, 39), 56, 200, 276, 437, 5, 6, 14, 15, 88, 426, 463, 466),
 }
-"""First the calls that can make or remove a name: open(2), rename(2), bind(2) and the like. Then
-those that change the directory itself, and hold it when they ask whether they may: setxattr(2),
-removexattr(2), utimensat(2) and the like; and io_uring_enter(2), which can do all of that."""
+"""First the calls that can create or remove a name: open(2), rename(2), bind(2) and the like. Then
+the calls that change the directory itself and hold it during the permission check: setxattr(2),
+removexattr(2), utimensat(2) and the like; and io_uring_enter(2), which can do all of these."""
 
 
 def makes_no_lookup(thread: int) -> bool:
-    """Whether it waits in a call such as getdents(2) or fsetxattr(2), which may hold a directory
-    while it asks for the attributes, but looks up no name."""
+    """Whether the thread is in a call such as getdents(2) or fsetxattr(2), which may hold a
+    directory while it requests the attributes, but looks up no name."""
     machine, words = os.uname().machine, _syscall(thread)
     if not words:
         return False
@@ -152,8 +153,7 @@ def makes_no_lookup(thread: int) -> bool:
 
 
 def uses_descriptor(thread: int) -> bool:
-    """Whether it waits in fstat(2), or in a call of that kind that names an open file and no
-    path."""
+    """Whether the thread is in fstat(2), or in a similar call on a descriptor without a path."""
     machine, words = os.uname().machine, _syscall(thread)
     if not words:
         return False
@@ -163,7 +163,8 @@ def uses_descriptor(thread: int) -> bool:
 
 
 def may_hold_directory(thread: int) -> bool:
-    """Whether it may wait in a call that holds a directory while it asks for its attributes."""
+    """Whether the thread may be in a call that holds a directory while requesting its
+    attributes."""
     machine, words = os.uname().machine, _syscall(thread)
     calls = _HOLDING_CALLS.get(machine)
     if not words or calls is None:
@@ -176,28 +177,28 @@ def may_hold_directory(thread: int) -> bool:
 
 
 def restarts_after_estale(thread: int) -> bool:
-    """Whether Linux restarts its call after ESTALE: all that take a path (fs/namei.c,
-    ``retry_estale``) except bind(2) (net/unix/af_unix.c)."""
+    """Whether Linux restarts the thread's call after ESTALE. It restarts every call that takes a
+    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c)."""
     return syscall_of(thread) != _BIND_CALL.get(os.uname().machine, -1)
 
 
 _LINE_MAX_BYTES = 256
-"""More than /proc/PID/syscall ever has: nine numbers (proc(5))."""
+"""An upper bound on the size of /proc/PID/syscall, which has nine numbers (proc(5))."""
 
 
 def syscall_of(thread: int) -> int | None:
-    """The number of the system call in which it waits; None when that cannot be seen."""
+    """The number of the system call in which the thread is blocked; None if unknown."""
     words = _syscall(thread)
     return int(words[0]) if words else None
 
 
 def _syscall(thread: int) -> list[str]:
-    """The number of the call, and its arguments in hexadecimal; empty when it cannot be seen."""
+    """The number of the thread's call, and its arguments in hexadecimal; empty if unknown."""
     try:
         descriptor = os.open(f"/proc/{thread}/syscall", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return []
-    try:  # each opendir(3) comes here, and ``Path.read_text`` costs three times as much
+    try:  # runs for every opendir(3), and ``Path.read_text`` costs three times as much
         words = os.read(descriptor, _LINE_MAX_BYTES).decode().split()
     except OSError:
         return []
@@ -206,13 +207,13 @@ def _syscall(thread: int) -> list[str]:
     return words if len(words) > 3 else []  # "running", or -1: in no call
 
 
-# --- the kernel functions in which it waits ------------------------------------------------------
+# --- the kernel functions in which the thread is blocked -----------------------------------------
 
 _WALKS_PATH = " link_path_walk"
 _WAITS_FOR_REPLY = " fuse_"
 _OTHER_LOOKUPS = (" lookup_one", " lookup_noperm", " lookup_positive")
-"""Those of nfsd and overlayfs, which look up a name after the question and may hold the directory
-all the same."""
+"""The lookup functions of nfsd and overlayfs, which look up a name after requesting the attributes
+and may nevertheless hold the directory."""
 
 
 class DirectoryHolders:
@@ -224,12 +225,12 @@ class DirectoryHolders:
 
     def __init__(self) -> None:
         self._knows_walk = False
-        """Whether a thread was seen to walk a path: else the function may have another name in this
-        kernel."""
+        """Whether any thread has been seen in a path walk. Until then, the function may have
+        another name in this kernel."""
 
     def may_hold(self, thread: int) -> bool | None:
-        """Of a thread that asks for the attributes of a directory. True: it may hold it, and looks
-        up no more names. False: it does not. None: that cannot be seen."""
+        """Inspect a thread that requests the attributes of a directory. True: it may hold the
+        directory, and will look up no more names. False: it does not hold it. None: unknown."""
         try:
             stack = Path(f"/proc/{thread}/stack").read_text()
         except OSError:

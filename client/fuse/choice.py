@@ -22,12 +22,12 @@ from .st_ino import live_st_ino_of, st_ino_of
 
 
 class MountedDriver(Driver, Protocol):
-    """A driver of a mount point that can be told to end."""
+    """A driver of a mount point that can be stopped."""
 
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.
 
-        ``detached``: the mount point is unmounted already, and something else may be there.
+        ``detached``: the mount point is already unmounted, and may have another mount on it.
         """
         ...
 
@@ -40,8 +40,8 @@ class Opened(NamedTuple):
 
 
 class Place(NamedTuple):
-    """What to mount where. ``name``: for the list of mounts. ``root``: the inode at the mount
-    point. ``open_mode`` opens the caching modes that directories have; None: these are ignored."""
+    """What to mount where. ``name`` appears in the mount table. ``root`` is the inode at the mount
+    point. ``open_mode`` opens per-directory consistency modes; with None they are ignored."""
 
     point: str
     name: str
@@ -79,8 +79,8 @@ def _pyfuse3_problem() -> str | None:
 
 
 def open_driver(name: DriverName, file_system: FileSystem, place: Place) -> Opened:
-    """Mount. NOT_SUPPORTED when this driver cannot be used here, but another one might. Any other
-    TideError says why nothing can be mounted there."""
+    """Mount with the named driver. Raises NOT_SUPPORTED if this driver is unusable here but another
+    might work. Any other TideError means that no driver can mount at this point."""
     if name is DriverName.KERNEL:
         return _open_kernel(file_system, place)
     return _open_pyfuse3(file_system, place)
@@ -89,7 +89,7 @@ def open_driver(name: DriverName, file_system: FileSystem, place: Place) -> Open
 def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
     device = attach(place.point, place.name, place.options)
     mode, numbering = place.options.mode, st_ino_of
-    if place.options.snapshot:  # the kernel never has to forget anything
+    if place.options.snapshot:  # immutable, so the kernel's caches are never invalidated
         mode, numbering = mode._replace(leases=False), live_st_ino_of
     driver = KernelDriver(
         file_system,
@@ -105,7 +105,7 @@ def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
 
 def _open_pyfuse3(file_system: FileSystem, place: Place) -> Opened:
     if place.root != ROOT:
-        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 mounts no volume or snapshot by itself")
+        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot mount a single volume or snapshot")
     if problem := _pyfuse3_problem():
         raise TideError(Code.NOT_SUPPORTED, problem)
     from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency

@@ -1,6 +1,6 @@
-"""Puts coherence around the operations of a driver: what the kernel may cache, and when it is told.
+"""Wraps a driver's operations to keep the kernel's caches coherent.
 
-Some entries of the table in `operations.py` get a step more, which uses `invalidation.py`.
+Some entries of the table in `operations.py` get an extra step, which uses `invalidation.py`.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from .protocol.opcodes import Opcode
 from .protocol.requests import NODEID, PID, Arguments, Header
 
 Replace: TypeAlias = Callable[[Header, Arguments, Any], Any]
-"""What to reply in place of the answer of the vfs."""
+"""Returns the reply to send in place of the result of the vfs."""
 NamesOf: TypeAlias = Callable[[Header, Arguments], list[tuple[int, bytes]]]
 """The names that a request removes, each with its directory."""
 
 CREATES = {Opcode.SYMLINK: 0, Opcode.LINK: 1, Opcode.MKDIR: 2, Opcode.MKNOD: 3}
-"""Where the name is among the arguments."""
+"""The position of the name among the arguments of each request."""
 
 REMOVES: dict[Opcode, NamesOf] = {
     Opcode.UNLINK: lambda h, a: [(h[NODEID], a[0])],
@@ -39,11 +39,11 @@ REFUSALS = {
     *(Code.INVALID, Code.NAME_TOO_LONG, Code.TOO_MANY_LINKS, Code.CROSS_DEVICE, Code.IN_USE),
     *(Code.NOT_PERMITTED, Code.ACCESS_DENIED, Code.READ_ONLY),
 }
-"""After these errors nothing was changed."""
+"""Errors that guarantee that nothing was changed."""
 
 
 def keep_coherent(operations: Operations, coherence: KernelCoherence) -> None:
-    """From now on ``operations`` tells the kernel nothing that it could not be made to forget."""
+    """Wrap ``operations`` so that the kernel caches nothing that cannot be invalidated."""
     table = operations.by_opcode
 
     def wrap(opcode: Opcode, wrapper: Callable[[Call, KernelCoherence], Call]) -> None:
@@ -72,7 +72,7 @@ def keep_coherent(operations: Operations, coherence: KernelCoherence) -> None:
 
 
 def _change(call: Call, coherence: KernelCoherence) -> Call:
-    """The thread that changes a name is known meanwhile."""
+    """Wrap a namespace change so that ``changing_thread`` identifies its caller."""
 
     def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Any]:
         coherence.lookups_done(header[PID])
@@ -91,7 +91,7 @@ def _removal(names_of: NamesOf) -> Callable[[Call, KernelCoherence], Call]:
             names = names_of(header, arguments)
 
             def failed(error: TideError) -> None:
-                if error.code not in REFUSALS:  # it may have been done, which the kernel ignores
+                if error.code not in REFUSALS:  # it may have been applied, unknown to the kernel
                     coherence.doubt(names)
 
             answered = coherence.begin_removal(header[PID], names)
@@ -115,7 +115,7 @@ def _create(call: Call, coherence: KernelCoherence) -> Call:
     def replace(header: Header, arguments: Arguments, both: tuple[Known, Opened]) -> Any:
         known, opened = both
         inode, trust_ms = known.attributes.inode, 0
-        if not coherence.cached.may_have(inode):  # else it existed, and others may have it
+        if not coherence.cached.may_have(inode):  # else it existed, and other threads may have it
             trust_ms = coherence.created_files.note(inode, header[PID])
         name = arguments[4]
         return coherence.created(header[PID], header[NODEID], name, known, trust_ms), opened
@@ -163,16 +163,17 @@ def _readdirplus(call: Call, coherence: KernelCoherence) -> Call:
 def _directory_opened(
     header: Header, arguments: Arguments, directory: OpenedDirectory
 ) -> OpenedDirectory:
-    """A thread that reads the kernel's own listing again asks for attributes while it holds the
-    directory, and must be recognised by its system call (see ``KernelCoherence.enter``)."""
+    """Disable listing caching for a thread whose system call cannot be inspected. A thread that
+    rereads a cached listing requests attributes while it holds the directory, and must be
+    recognised by its system call (see ``KernelCoherence.enter``)."""
     if directory.cache_listing and syscall_of(header[PID]) is None:
         return directory._replace(keep_listing=True, cache_listing=False)
     return directory
 
 
 def _getattr(call: Call, coherence: KernelCoherence) -> Call:
-    """The attributes of a directory let the kernel use the names in it, and those of a file its
-    pages: so these must be right before."""
+    """Wrap GETATTR to invalidate stale names and pages first. Valid attributes let the kernel use
+    the cached names of a directory and the cached pages of a file."""
 
     def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         inode = header[NODEID]

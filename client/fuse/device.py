@@ -1,4 +1,4 @@
-"""/dev/fuse: one read is one request, one write is one reply. Its errors are those of fuse(4)."""
+"""Reads requests from /dev/fuse and writes replies, one per call. Errors are those of fuse(4)."""
 
 import errno
 import logging
@@ -11,9 +11,10 @@ from .protocol.structures import OUT_HEADER
 log = logging.getLogger(__name__)
 
 GONE = (errno.ENODEV, errno.ECONNABORTED, errno.EBADF, errno.ENOTCONN)
-"""It is unmounted, or the connection was aborted."""
+"""The file system was unmounted, or the connection was aborted."""
 WITHDRAWN = errno.ENOENT
-"""Of a read: the request was interrupted while it was copied. Of a write: so was its caller."""
+"""For a read: the request was interrupted while being copied. For a write: its caller was
+interrupted."""
 
 
 class UnmountedError(Exception):
@@ -28,9 +29,9 @@ class Device:
         self.descriptor = descriptor
 
     def receive(self, buffers: list[memoryview]) -> int:
-        """Read a request into the buffer; its length in bytes, 0 when there is none now.
+        """Read a request into the buffers. Returns its length in bytes, or 0 if none is pending.
 
-        UnmountedError.
+        Raises UnmountedError.
         """
         while True:
             try:
@@ -44,7 +45,7 @@ class Device:
                     raise
 
     def send(self, reply: bytes | list[Buffer]) -> bool:
-        """Write a reply; whether the kernel took it."""
+        """Write a reply. Returns whether the kernel accepted it."""
         try:
             if isinstance(reply, bytes):
                 os.write(self.descriptor, reply)
@@ -57,16 +58,18 @@ class Device:
         return True
 
     def _refused(self, reply: bytes | list[Buffer], error: OSError) -> None:
-        """A bug of ours: the caller gets EIO."""
+        """Send EIO in place of a reply that the kernel rejected, which indicates a bug in
+        TideFS."""
         head = reply if isinstance(reply, bytes) else reply[0]
         _, _, unique = OUT_HEADER.unpack_from(head)
-        log.error("the kernel refuses a reply to request %d: %s", unique, error)
+        log.error("the kernel rejected the reply to request %d: %s", unique, error)
         try:
             os.write(self.descriptor, replies.failed(unique, errno.EIO))
         except OSError:
             log.debug("request %d is answered already", unique)
 
     def close(self) -> None:
-        """Unanswered requests fail with ECONNABORTED, later ones with ENOTCONN."""
+        """Close the device. Unanswered requests fail with ECONNABORTED, later ones with
+        ENOTCONN."""
         os.close(self.descriptor)
-        self.descriptor = -1  # a later write gets EBADF, and not into another file
+        self.descriptor = -1  # a later write gets EBADF instead of reaching another file

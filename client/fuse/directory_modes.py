@@ -1,12 +1,12 @@
-"""Directories with a caching mode of their own: each mode has a vfs and a table of operations.
+"""Serves per-directory consistency modes, each with its own vfs and table of operations.
 
-A mount begins with one mode. When a lookup finds a directory for which another one is set, the vfs
-of that mode is opened, and the kernel gets a node for the directory that names the mode
-(`nodeids.py`). So do all inodes that are looked up from there on, down to the next directory with a
-mode of its own. So no request needs a search, and an open file stays in the mode in which it was
-opened, whatever is set meanwhile.
+A mount starts with one mode. When a lookup finds a directory that is set to another mode, the vfs
+of that mode is opened, and the kernel gets a node id for the directory that encodes the mode
+(`nodeids.py`). All inodes looked up below it get such ids too, down to the next directory with its
+own mode. So no request needs a search, and an open file stays in the mode in which it was opened,
+even if the setting changes.
 
-Two modes are to each other as two mounts: no rename and no link between them.
+Two modes behave like two mounts: rename and link between them are refused.
 """
 
 from __future__ import annotations
@@ -36,15 +36,16 @@ from .protocol.requests import Arguments, Decoder, Header
 log = logging.getLogger(__name__)
 
 OpenMode: TypeAlias = Callable[[str, KernelCaches], Awaitable[FileSystem]]
-"""Opens the vfs of a mode, by its name, with the kernel's caches."""
+"""Opens the vfs of the named mode, given the kernel's caches."""
 
 OTHER_NODES = {Opcode.RENAME: 0, Opcode.RENAME2: 0, Opcode.LINK: 0, Opcode.COPY_FILE_RANGE: 2}
 OTHER_NODES[Opcode.COPY_FILE_RANGE_64] = OTHER_NODES[Opcode.COPY_FILE_RANGE]
-"""Requests about two inodes, and where the second one is among the arguments."""
+"""Requests on two inodes, with the position of the second inode among the arguments."""
 
 
 class ServedMode(NamedTuple):
-    """One mode of a mount. ``number``: that in the nodes of its inodes, 0 for the mount's own."""
+    """One mode of a mount. ``number`` is encoded in its node ids; it is 0 for the mount's own
+    mode."""
 
     mode: str
     number: int
@@ -55,7 +56,7 @@ class ServedMode(NamedTuple):
 
 
 class OtherMode(NamedTuple):
-    """A name of a directory that is served in another mode."""
+    """The result of looking up a directory that is served in another mode."""
 
     known: Known
     there: ServedMode
@@ -64,7 +65,7 @@ class OtherMode(NamedTuple):
 def serve(
     mode: Mode, number: int, operations: Operations, caches: KernelNotices, dispatcher: Dispatcher
 ) -> ServedMode:
-    """Put the parts of one mode together."""
+    """Assemble the components of one mode."""
     coherence = None
     if mode.leases:
         coherence = caches.leases = KernelCoherence(caches)
@@ -89,15 +90,15 @@ class DirectoryModes:
         self._served = {own.mode: own}
         self._opening = trio.Lock()
         self._names: dict[str, dict[int, KernelCoherence]] = {}
-        """By mode, its topmost directories, and the coherence of the mode in which their names
-        are."""
+        """For each mode, its topmost directories, each with the coherence state of the mode that
+        contains its name."""
         self._connect(own)
         table = own.operations.by_opcode
         batch = table[Opcode.BATCH_FORGET]  # its inodes may be of any mode
         table[Opcode.BATCH_FORGET] = batch._replace(call=lambda h, a: self._forget(a[0]))
 
     def others(self) -> Sequence[ServedMode]:
-        """All but the mount's own."""
+        """All modes except the mount's own."""
         return [served for served in self._served.values() if served.number]
 
     def _forget(self, nodes: Sequence[tuple[int, int]]) -> None:
@@ -116,7 +117,7 @@ class DirectoryModes:
         table[Opcode.LOOKUP] = self._crossing(here, table[Opcode.LOOKUP])
 
     def _crossing(self, here: ServedMode, lookup: Operation) -> Operation:
-        """The LOOKUP of a table, which may find a directory of another mode."""
+        """Wrap the LOOKUP of a table so that it can return a directory of another mode."""
         call, encode, undo = lookup.call, lookup.encode, lookup.undo
         assert encode is not None
         assert undo is not None
@@ -127,7 +128,7 @@ class DirectoryModes:
 
         def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Known | OtherMode]:
             answer = call(header, arguments)
-            if type(answer) is Known and not answer.attributes.caching:  # usually
+            if type(answer) is Known and not answer.attributes.caching:  # common case
                 return answer
             return then(answer, found)
 
@@ -152,14 +153,15 @@ class DirectoryModes:
         if there.coherence is not None:
             there.coherence.cached.add_lookup(inode)
         if here.coherence is None:
-            here.operations.forget([(inode, 1)])  # the kernel counts it there
+            here.operations.forget([(inode, 1)])  # the kernel counts the lookup in the other mode
         else:
             here.coherence.cached.drop_attributes(inode)
             self._note_name(inode, here.coherence, there)
         return OtherMode(known._replace(attributes_trust_ms=0), there)
 
     def _note_name(self, inode: int, coherence: KernelCoherence, there: ServedMode) -> None:
-        """The coherence of its name must learn when the kernel forgets the directory."""
+        """Arrange to notify the coherence state of the parent's mode when the kernel forgets the
+        directory."""
         if there.mode not in self._names:
             self._names[there.mode] = {}
             there.operations.forgets.append(lambda inodes: self._forgotten(there, inodes))
@@ -207,13 +209,15 @@ class DirectoryModes:
 
 
 def _within(mode: int, decode: Decoder, place: int) -> Decoder:
-    """Decodes a request about two inodes, which must be of one mode."""
+    """Wrap the decoder of a request on two inodes, to require that both are in the same mode."""
 
     def decode_within(buffer: memoryview, length: int) -> Arguments:
         arguments = decode(buffer, length)
         node = arguments[place]
         if mode_of(node) != mode:
-            raise TideError(Code.CROSS_DEVICE, "the two directories have different caching modes")
+            raise TideError(
+                Code.CROSS_DEVICE, "the two directories have different consistency modes"
+            )
         return (*arguments[:place], node & INODE_MASK, *arguments[place + 1 :])
 
     return decode_within

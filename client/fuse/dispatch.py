@@ -1,12 +1,11 @@
-"""Dispatches requests: each is answered at once if the vfs can, else when a server's reply comes
-in, or by a task of its own.
+"""Dispatches FUSE requests: each is answered immediately, on a server's reply, or by a task.
 
-A signal (INTERRUPT) may end a request with EINTR. A request that waits for a lock ends at once. Any
-other ends only if the signal kills its caller, since applications do not expect EINTR from a file
-system, and only after INTERRUPT_TIMEOUT_MS, so that what is sent to the servers is usually
-completed. The kernel reports the first signal only, so a request that got one is checked from then
-on. Requests are read in order by one task: an INTERRUPT never comes before its request, and if the
-request does not wait any more, it came too late.
+A signal (INTERRUPT) may end a request with EINTR. A request that waits for a lock ends immediately.
+Any other request ends only if the signal kills its caller, since applications do not expect EINTR
+from a file system, and only after INTERRUPT_TIMEOUT_MS, so that requests to the servers usually
+complete. The kernel reports only the first signal, so an interrupted request is polled from then
+on. One task reads the requests in order, so an INTERRUPT never precedes its request; if the request
+is not waiting, the INTERRUPT came too late.
 """
 
 import errno
@@ -40,15 +39,14 @@ from .protocol.requests import (
 log = logging.getLogger(__name__)
 
 REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
-"""Requests that are not served, and not answered with ENOSYS, after which the kernel never sends
-them again."""
+"""Unsupported requests that must not get ENOSYS, after which the kernel never sends them again."""
 
 NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
 
 ImpliedInvalidations: TypeAlias = dict[int, tuple[int, Callable[[tuple[int]], None]]]
-"""Directories whose attributes the kernel forgets when a thread processes the reply to a change of
-names: each with that thread, and with a function that makes the kernel forget them at once."""
+"""Directories whose attributes the kernel invalidates when a thread processes the reply to a
+namespace change. Each maps to that thread and to a function that invalidates them immediately."""
 
 
 class _Waiting(msgspec.Struct, eq=False):
@@ -60,16 +58,16 @@ class _Waiting(msgspec.Struct, eq=False):
     buffer: memoryview
     began_s: float
     for_lock: bool
-    """It waits for a lock, so any signal ends it."""
+    """Whether the request waits for a lock, so that any signal ends it."""
     answer: Future[Any] | None = None
     scope: trio.CancelScope | None = None
 
 
 class Dispatcher:
-    """Answers requests.
+    """Answers FUSE requests.
 
-    Both nurseries must be set while there are requests: tasks in ``nursery`` are cancelled at the
-    end, and those in ``outliving`` are waited for.
+    Both nurseries must be set while requests arrive. At shutdown, tasks in ``nursery`` are
+    cancelled and tasks in ``outliving`` are awaited.
     """
 
     def __init__(
@@ -78,23 +76,23 @@ class Dispatcher:
         operations: Operations,
         give_back: Callable[[memoryview], None],
     ) -> None:
-        """``give_back`` gets each buffer that ``handle`` has kept."""
+        """``give_back`` is called to release each buffer that ``handle`` has retained."""
         self._device = device
         self._by_opcode = operations.by_opcode
         self.tables = {0: operations.by_opcode}
-        """By the number of the caching mode (`nodeids.py`)."""
+        """The tables of operations, by mode number (`nodeids.py`)."""
         self._counted, self._waited = operations.counters.operations, operations.counters.waited
         self._counters = operations.counters
         self._give_back = give_back
         self.waiting: dict[int, _Waiting] = {}
-        """The unanswered requests, by their numbers."""
+        """The unanswered requests, by unique id."""
         self.nursery: trio.Nursery
         self.outliving: trio.Nursery
         self.root = ROOT_NODE
         """The inode at the mount point."""
         self.implied: ImpliedInvalidations = {}
         self.refuses = False
-        """Every request is answered with ENOTCONN, since the mount ends."""
+        """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
@@ -105,7 +103,7 @@ class Dispatcher:
         )
 
     def handle(self, buffer: memoryview, length: int) -> bool:
-        """Answer the request at the start of ``buffer``; whether the buffer is kept."""
+        """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
         try:
             header = decode_header(buffer, length)
         except MalformedRequestError as error:
@@ -128,7 +126,7 @@ class Dispatcher:
         try:
             arguments = operation.decode(buffer, length)
             answer = operation.call(header, arguments)
-        except Exception as error:  # a caller waits for a reply, whatever it is
+        except Exception as error:  # the caller needs a reply in every case
             self._fail(header, operation, error)
             return False
         if not hasattr(answer, "__await__"):
@@ -144,14 +142,14 @@ class Dispatcher:
         return operation.keeps_buffer
 
     def _invalidate_implied(self, thread: int) -> None:
-        """A thread that sends a request has processed the replies before it; of others that is not
-        known."""
+        """Invalidate the attributes that other threads have yet to invalidate. A thread that sends
+        a request has processed its earlier replies, but other threads may not have."""
         for directory, (changing_thread, forget) in self.implied.items():
             if changing_thread != thread:
                 forget((directory,))
         self.implied.clear()
 
-    # --- when a server's reply comes in
+    # --- answering on a server's reply
 
     def _answer_later(self, waiting: _Waiting, answer: Future[Any]) -> None:
         waiting.answer = answer
@@ -176,7 +174,7 @@ class Dispatcher:
             self._give_back(waiting.buffer)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
-        """Answer it with this errno, now or soon."""
+        """End a waiting request with this errno, now or soon."""
         if waiting.scope is not None:
             waiting.scope.cancel()
         elif waiting.answer is not None:
@@ -185,7 +183,7 @@ class Dispatcher:
             self._end(waiting)
 
     def _reply(self, header: Header, operation: Operation, answer: Any) -> None:
-        """``answer`` may be an exception."""
+        """Send the reply to a request. ``answer`` may be an exception."""
         if isinstance(answer, Exception):
             self._fail(header, operation, answer)
             return
@@ -196,10 +194,10 @@ class Dispatcher:
                 return
             if operation.undo is not None:
                 operation.undo(answer)
-        except Exception as error:  # a caller waits for a reply, whatever it is
+        except Exception as error:  # the caller needs a reply in every case
             self._fail(header, operation, error)
 
-    # --- by a task
+    # --- answering by a task
 
     def _start(self, waiting: _Waiting, answer: Awaitable[Any]) -> None:
         scope = trio.CancelScope()
@@ -230,13 +228,13 @@ class Dispatcher:
             self._end(waiting)
 
     def abandon(self) -> None:
-        """The mount ends: answer the requests that have no task."""
+        """At shutdown, fail the requests that have no task."""
         for waiting in list(self.waiting.values()):
             if waiting.answer is not None:
                 self._cancel(waiting, errno.ENOTCONN)
 
     def interrupt(self, unique: int) -> None:
-        """The caller of a request got a signal."""
+        """Handle a signal to the caller of a request."""
         waiting = self.waiting.get(unique)
         if waiting is None:
             return
@@ -265,7 +263,7 @@ class Dispatcher:
         """Reply with the errno of a TideError; a bug becomes EIO with a traceback in the log."""
         if isinstance(error, TideError):
             number = error.errno
-            if number == errno.ENOSYS:  # meant for one request, not for ever
+            if number == errno.ENOSYS:  # ENOSYS would disable the operation permanently
                 number = errno.EOPNOTSUPP
         else:
             number = errno.EIO

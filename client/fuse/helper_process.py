@@ -1,11 +1,11 @@
-"""System calls on our own mount, made by another process.
+"""Makes system calls on the client's own mount from a helper process.
 
-A thread cannot be killed while it waits for a reply that its own process has begun to give (the
+A thread cannot be killed while it waits for a reply that its own process has begun to handle (the
 "simple deadlock" of the kernel's Documentation/filesystems/fuse.rst). After kill -9 such a client
-would never end, and neither would any process that accesses the mount. Another process that waits
-is released when the client has ended, since the kernel aborts the connection then.
+would never exit, nor would any process that accesses the mount. A separate process is released when
+the client exits, since the kernel then aborts the connection.
 
-This file is also the program of that process, so it imports nothing of TideFS.
+This file is also the helper's program, so it imports nothing from TideFS.
 """
 
 import ctypes
@@ -15,21 +15,21 @@ import sys
 
 MNT_DETACH = 2  # umount2(2)
 ERRNO_AT = 100
-"""The program exits with this number plus the errno, or with a smaller one if it could not run."""
+"""The helper exits with this number plus the errno, or with a lower status if it could not run."""
 
 
 def look(point: str) -> None:
-    """stat(2). Like the other calls here it blocks, and raises OSError."""
+    """Call stat(2). Like the other calls in this module, it blocks and raises OSError."""
     _ask("look", point)
 
 
 def sync(point: str) -> None:
-    """syncfs(2): the kernel writes back the pages of mappings."""
+    """Call syncfs(2), which makes the kernel write back the pages of mappings."""
     _ask("sync", point)
 
 
 def unmount(point: str, *, lazy: bool) -> None:
-    """umount2(2), for root. ``lazy``: also when it is in use; it ends with its last user."""
+    """Call umount2(2), as root. With ``lazy``, a busy mount ends when its last user does."""
     _ask("detach" if lazy else "unmount", point)
 
 
@@ -44,7 +44,7 @@ def _ask(call: str, point: str) -> None:
         code = -1
     if code >= ERRNO_AT:
         raise OSError(code - ERRNO_AT, os.strerror(code - ERRNO_AT), point)
-    if code:  # it cannot run, for instance because Python was removed
+    if code:  # the helper cannot run, for instance because Python was removed
         _do(call, point)
 
 

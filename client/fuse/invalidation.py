@@ -1,31 +1,30 @@
-"""Keeps the kernel's caches coherent under promises: it forgets what a promise covers before the
-promise ends.
+"""Keeps the kernel's caches coherent: invalidates what a lease covers before the lease ends.
 
-*Attributes* are forgotten by a notice that waits for nothing.
+*Attributes* are invalidated by a notification that never blocks.
 
-*Names* cannot be forgotten that way. A notice about a name waits for every thread that looks up or
-changes something in the directory, and such a thread may be waiting for the very mount to which the
-promise is given up. (INC_EPOCH puts all names in doubt at once and waits for nothing; but it also
-unmounts everything that is mounted below this mount.) But no thread gets to a name without the
-right to search its directory. For that the kernel looks at the directory's attributes, and asks for
-them when it has forgotten them. So a directory has a *door*. It is closed by a notice that makes
-the kernel forget the attributes. A thread that asks for them is answered when the kernel has been
-told to doubt the names, which another thread does that may wait.
+*Names* (dentries) cannot be invalidated that way. A notification about a name waits for every
+thread that looks up or changes an entry of the directory, and such a thread may be waiting for the
+very mount for which the lease is recalled. (INC_EPOCH expires all names at once without blocking,
+but it also unmounts everything below this mount.) However, a thread reaches a name only after a
+check of search permission, for which the kernel needs the directory's attributes and requests them
+if they are invalid. This gives each directory a *barrier*, which is closed by invalidating its
+attributes. A thread that requests the attributes is answered once the names have been expired,
+which is done by another thread that may block.
 
-A thread that asks may hold the directory (`callers.py`): the right to create something in it, or to
-change its extended attributes, is checked with its lock held. The notices would wait for that
-thread. If it is seen to hold the directory it is answered at once, since it has looked up its names
-already. Where that cannot be seen, and nothing else can be what the notices wait for, the request
-fails with ESTALE. Linux then restarts the system call from the beginning, and asks for each name on
-the path; but only once. So a thread that still waits in the same call after some time is answered.
+The requesting thread may hold the directory (`callers.py`): permission to create an entry or to
+change extended attributes is checked with the lock held. The notifications would wait for that
+thread. If it is known to hold the directory it is answered immediately, since it has already looked
+up its names. If that is unknown, and nothing else can be blocking the notifications, the request
+fails with ESTALE. Linux then restarts the system call and looks up each path component again, but
+only once. So a thread that is still in the same call after a timeout is answered.
 
-*Pages* are behind the same door: the kernel looks at a file's attributes before each read(2). It is
-told them when it has forgotten its pages of any other data version, which a thread waits for, since
-pages may be on their way.
+*Pages* are behind the same barrier, since the kernel checks a file's attributes before each
+read(2). It gets the attributes only after its pages of any other data version are invalidated. A
+separate thread does that, because it must wait for page reads in flight.
 
-A name that is removed here stays in the kernel's cache until the kernel has processed the reply,
-and another mount may have seen the removal before. So that closes the door, too, for all threads
-but the one that removed it.
+A name that this mount removes stays in the kernel's cache until the kernel has processed the reply,
+and another mount may see the removal earlier. So a removal also closes the barrier, for all threads
+except the remover.
 """
 
 import logging
@@ -65,9 +64,9 @@ MS_PER_S = 1_000
 
 
 class _Door:
-    """A closed one. ``names``: still to be doubted. ``doubted``: set when the kernel doubts those
-    that it is being told; ``sent`` counts them. ``removing``: threads that remove names, and what
-    is set when they are answered."""
+    """A closed directory barrier. ``names`` are still to be expired. ``doubted`` is set when the
+    names being sent have been expired, and ``sent`` counts them. ``removing`` maps each thread that
+    removes names to an event that is set when it is answered."""
 
     __slots__ = ("doubted", "names", "removing", "sent")
 
@@ -78,7 +77,7 @@ class _Door:
         self.sent = 0
 
     def doubts(self, directory: int) -> Iterator[bytes]:
-        """Notices about all names, to be sent by a thread."""
+        """Take all names, as expiry notifications to be sent from a thread."""
         names, self.names = self.names, set()
         return map(partial(self._doubt, directory), names)
 
@@ -87,7 +86,7 @@ class _Door:
         return notices.doubt_name(directory, name)
 
     async def wait(self, doubted: trio.Event) -> None:
-        """Return when all names are in doubt, or one notice has taken too long."""
+        """Wait until all names are expired, or one notification has timed out."""
         before = -1
         while self.sent != before and not doubted.is_set():
             before = self.sent
@@ -107,12 +106,12 @@ class KernelCoherence:
         """Set while there are requests."""
         self._doors: dict[int, _Door] = {}
         self._lookups_left: dict[int, int] = {}
-        """Directories whose names came into doubt: how many lookups the kernel has to send before
-        it may cache names again."""
+        """For each directory whose names were expired, the number of lookups that the kernel must
+        send before it may cache names again."""
         self._dropping: dict[int, trio.Event] = {}
-        """Files whose pages are being forgotten, and what is set when they are."""
+        """The files whose pages are being invalidated, each with an event for completion."""
         self.changing_thread = 0
-        """The thread whose change of a name is being carried out, while that does not wait."""
+        """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
         self.created_files = CreatedFiles()
         self._lookups = RepeatedLookups()
@@ -120,12 +119,12 @@ class KernelCoherence:
         self._restarted: dict[int, float] = {}
         """Threads whose calls were restarted, and until when such a call may last."""
 
-    # --- what it may be told
+    # --- what the kernel may cache
 
     def may_believe_names(self, directory: int, *, listed: bool = False) -> bool:
-        """Whether the kernel may cache names in a directory. Where other mounts change them all the
-        time that costs more than it saves: so it begins again after some lookups. (To put a whole
-        listing in doubt costs a tenth of the lookups of all its names.)"""
+        """Whether the kernel may cache names in a directory. Caching costs more than it saves if
+        other mounts keep changing the names, so it resumes only after several lookups. (Expiring a
+        whole listing costs a tenth as much as looking up all its names.)"""
         if not self._kernel.can_doubt or directory in self._doors:
             return False
         if listed or directory not in self._lookups_left:
@@ -136,9 +135,9 @@ class KernelCoherence:
         return False
 
     def looked_up(self, thread: int, directory: int, name: bytes, known: Known) -> Known:
-        """What to reply to a thread that looks up a name. (Where the kernel would have to forget
-        pages first, the thread may wait for that, and it could not be seen whether it has processed
-        the reply.)"""
+        """The reply to a thread that looks up a name. The name is not cacheable if the kernel must
+        first invalidate pages: the thread may block on that, which hides whether it has processed
+        the reply."""
         attributes = known.attributes
         if self.cached.may_have(attributes.inode):
             if self.has_other_pages(attributes.inode, attributes.data_version):
@@ -151,32 +150,33 @@ class KernelCoherence:
     def created(
         self, thread: int, directory: int, name: bytes, known: Known, trust_ms: int = 0
     ) -> Known:
-        """What to reply to a thread that created a name; the attributes may be cached for
+        """The reply to a thread that created a name. The attributes may be cached for
         ``trust_ms``."""
         known = self._if_notices_wait(thread, directory, known)
         return self.cached.created(directory, name, known, trust_ms)
 
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
-        """A thread is told names in a listing."""
+        """Record the names that a thread receives in a listing."""
         self.cached.listed(directory, listing.inodes, listing.names)
         if self._kernel.is_hasty and listing.names:
             self._lookups.note(directory, thread)
 
     def _if_notices_wait(self, thread: int, directory: int, known: Known) -> Known:
-        """A thread that is told a name which is new to the kernel holds the directory, and a notice
-        about the name waits for that; except in some kernels."""
+        """Track a reply with a name that is new to the kernel, if necessary. The receiving thread
+        holds the directory, and all but some kernels make a notification about the name wait for
+        it."""
         return self._if_noted(thread, directory, known) if self._kernel.is_hasty else known
 
     def _if_noted(self, thread: int, directory: int, known: Known) -> Known:
-        """The kernel may cache a name only if it will be known when the thread has processed the
-        reply."""
+        """Let the kernel cache a name only if the thread's processing of the reply can be
+        tracked."""
         if known.entry_trust_ms and not self._lookups.note(directory, thread):
             return known._replace(entry_trust_ms=0)
         return known
 
     def may_believe_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may cache attributes, at this data version."""
-        # As ``has_other_pages``, without its calls: this is asked for each entry of a listing.
+        # ``has_other_pages`` is inlined, since this runs for every entry of a listing.
         return (
             inode not in self._doors
             and inode not in self._dropping
@@ -186,26 +186,27 @@ class KernelCoherence:
     # --- pages
 
     def bytes_version(self, inode: int) -> int | None:
-        """The data version of all pages of a file that it may have, or MIXED; None: it has none."""
+        """The data version of the pages that the kernel may have of a file: MIXED, or None if
+        none."""
         return MIXED if inode in self._dropping else self.cached.pages_version(inode)
 
     def has_other_pages(self, inode: int, version: int) -> bool:
-        """Whether it may have pages of a file that are not of this data version."""
+        """Whether the kernel may have pages of a file from another data version."""
         return self.bytes_version(inode) not in (None, version)
 
     def keeps_bytes(self, inode: int, version: int) -> None:
-        """It is told bytes of a file, and may cache them."""
+        """Record that the kernel receives data of a file and may cache it."""
         self.cached.add_pages(inode, version)
 
     def forget_bytes(self, inode: int) -> None:
-        """Make it forget all pages of a file."""
+        """Start to invalidate all pages of a file."""
         if inode not in self._dropping:
             forgotten = self._dropping[inode] = trio.Event()
-            self.cached.drop_pages(inode)  # what it is told from now on is noted anew
+            self.cached.drop_pages(inode)  # pages sent from now on are tracked anew
             self.nursery.start_soon(self._forget_pages, inode, forgotten)
 
     async def bytes_forgotten(self, inode: int) -> None:
-        """Return when it has forgotten them."""
+        """Wait until the pages of a file are invalidated."""
         forgotten = self._dropping.get(inode)
         if forgotten is not None:
             await forgotten.wait()
@@ -215,11 +216,11 @@ class KernelCoherence:
         del self._dropping[inode]
         forgotten.set()
 
-    # --- what it forgets
+    # --- invalidation
 
     def forget(self, inodes: Iterable[int]) -> Awaitable[None] | None:
-        """It forgets all that it was told about these inodes: at once, or when what is returned was
-        awaited."""
+        """Invalidate everything that the kernel has cached for these inodes. If an awaitable is
+        returned, the invalidation is complete only after it has been awaited."""
         late, emptied = [], []
         for inode in inodes:
             if self.cached.pages_version(inode) is not None:
@@ -230,14 +231,15 @@ class KernelCoherence:
                 self._close(inode).names |= names
                 self._lookups_left[inode] = KERNEL_NAMES_ASKED_MIN
             if self.created_files.creator_of(inode):
-                self.cached.drop_attributes(inode)  # told once: later it may be asking by itself
+                # notify only once: later the kernel may be requesting them itself
+                self.cached.drop_attributes(inode)
                 late.append(inode)
             elif not self._forget_attributes(inode):
                 late.append(inode)
         return self._forget_late(late, emptied) if late or emptied else None
 
     def forget_all(self) -> None:
-        """It forgets all that it was told; what is in replies on their way, a moment later."""
+        """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later."""
         for directory in self.cached.with_names():
             self._close(directory).names |= self.cached.drop_names(directory)
         late = [one for one in self.cached.with_attributes() if not self._forget_attributes(one)]
@@ -245,20 +247,23 @@ class KernelCoherence:
             self.nursery.start_soon(self._forget_late, late, [])
 
     def changing(self, inodes: Iterable[int]) -> None:
-        """This mount changes these inodes: others may see that before the kernel is told."""
+        """Invalidate the attributes of inodes that this mount is changing, since other mounts may
+        see the change before the kernel gets the reply."""
         for inode in inodes:
             self._forget_attributes(inode)
 
     def names_changed(self, directory: int) -> None:
-        """A thread that changes a name makes the kernel forget the directory's attributes when it
-        processes the reply. A notice is needed only if another thread sends a request before."""
+        """Invalidate a directory's attributes after a namespace change. The kernel does so itself
+        when the changing thread processes the reply, so a notification is needed only if another
+        thread sends a request first."""
         if self.changing_thread:
             self.implied[directory] = self.changing_thread, self.changing
         else:
             self.changing((directory,))
 
     def _forget_attributes(self, inode: int) -> bool:
-        """Whether it has forgotten them; else it is about to process a reply with the inode."""
+        """Invalidate attributes. Returns False if the kernel has yet to process a reply with the
+        inode."""
         if not self.cached.drop_attributes(inode):
             return True
         return self._send_forget(inode)
@@ -268,9 +273,12 @@ class KernelCoherence:
         return is_known or not self.cached.may_have(inode)
 
     async def _forget_late(self, inodes: list[int], emptied: list[int]) -> None:
-        """Pages matter only to accesses that do not ask for attributes first: mappings, and
-        splice(2). A thread that reads pages may wait for a new promise, which waits for the end of
-        this: so the wait is limited."""
+        """Finish the invalidations that have to wait.
+
+        Pages matter only to accesses that skip the attribute check: mappings and splice(2). A
+        thread that reads pages may be waiting for a new lease, which in turn waits for this
+        invalidation, so the wait is bounded.
+        """
         with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / MS_PER_S):
             for inode in emptied:
                 await self.bytes_forgotten(inode)
@@ -281,7 +289,8 @@ class KernelCoherence:
                     await trio.sleep(KERNEL_LATE_REPLY_MS / MS_PER_S)
 
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
-        """It says that it has forgotten so many lookups of each inode."""
+        """Handle FORGET, which gives the number of lookups that the kernel has dropped for each
+        inode."""
         inodes = tuple(inodes)
         self.cached.forgotten(inodes)
         for inode, _ in inodes:
@@ -292,10 +301,11 @@ class KernelCoherence:
                 if door is not None and door.doubted is None:
                     del self._doors[inode]
 
-    # --- doors
+    # --- directory barriers
 
     def _close(self, directory: int) -> _Door:
-        self.cached.add_attributes(directory)  # perhaps it got them with no time to cache them
+        # the kernel may have got them with a time to live of 0
+        self.cached.add_attributes(directory)
         self._forget_attributes(directory)
         door = self._doors.get(directory)
         if door is None:
@@ -303,13 +313,13 @@ class KernelCoherence:
         return door
 
     def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Callable[[], None]:
-        """A thread removes these names, or renames the first one to the second. Call what is
-        returned when it is answered."""
+        """Record that a thread removes these names, or renames the first to the second. Call the
+        returned function when the request is answered."""
         answered = trio.Event()
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
         for directory, _ in names:
-            self.cached.drop_pages(directory)  # it knows by itself that its listing is old
+            self.cached.drop_pages(directory)  # the kernel invalidates its listing itself
         if any(name[0] in self._doors or self.cached.has_name(*name) for name in names):
             for directory, name in names:
                 self._close(directory).removing[thread] = answered
@@ -317,14 +327,14 @@ class KernelCoherence:
         return answered.set
 
     def doubt(self, names: Iterable[tuple[int, bytes]]) -> None:
-        """It looks up these names before it uses them again."""
+        """Expire these names, so that the kernel looks them up before it uses them again."""
         for directory, name in names:
             if self.cached.has_name(directory, name):
                 self._close(directory).names.add(name)
 
     def is_closed(self, directory: int, thread: int) -> bool:
-        """Whether a thread that asks for the attributes now has to wait. If it has removed a name
-        there, it has processed the reply."""
+        """Whether a thread that requests the directory's attributes must wait. If that thread
+        removed a name in the directory, its request shows that it has processed the reply."""
         door = self._doors.get(directory)
         if door is None:
             return False
@@ -335,8 +345,9 @@ class KernelCoherence:
         return False
 
     async def enter(self, directory: int, thread: int) -> bool:
-        """Return when the kernel has no wrong names in a directory. False: that may wait for this
-        thread, which will not look up a name. STALE_HANDLE: it may look one up."""
+        """Wait until the kernel has no stale names in a directory. If the expiry may be waiting for
+        this thread, returns False when the thread will look up no name, and raises STALE_HANDLE
+        when it may."""
         while self.is_closed(directory, thread):
             door = self._doors[directory]
             may_hold = self._holders.may_hold(thread)
@@ -356,14 +367,14 @@ class KernelCoherence:
         return True
 
     def _start_doubt(self, directory: int, door: _Door) -> trio.Event:
-        """Tell the kernel to doubt the names; what is set when it does."""
+        """Start to expire the names. Returns an event that is set on completion."""
         if door.doubted is None:
             door.doubted = trio.Event()
             self.nursery.start_soon(self._doubt, directory, door, door.doubted)
         return door.doubted
 
     async def _wait_for_doubts(self, directory: int, door: _Door, thread: int) -> bool:
-        """As ``enter``, for a thread of which it cannot be seen whether it holds the directory."""
+        """Implement ``enter`` for a thread that may or may not hold the directory."""
         doubted = self._start_doubt(directory, door)
         if makes_no_lookup(thread):
             return False
@@ -380,12 +391,13 @@ class KernelCoherence:
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 
     def lookups_done(self, thread: int) -> None:
-        """A thread asks for the change that its system call is about: its next request is of
-        another call, which may be restarted as well."""
+        """Record that a thread has sent the change that completes its system call. Its next request
+        belongs to another call, which can be restarted too."""
         self._restarted.pop(thread, None)
 
     def _was_restarted(self, thread: int) -> bool:
-        """Linux restarts a call only once, whatever other directories it is about."""
+        """Whether the thread's call was restarted. Linux restarts a call only once, however many
+        directories it involves."""
         now_s = trio.current_time()
         for other in [one for one, until_s in self._restarted.items() if until_s <= now_s]:
             del self._restarted[other]

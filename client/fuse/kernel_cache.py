@@ -1,15 +1,14 @@
-"""What the kernel may have in its caches, from what it was told.
+"""Tracks what the kernel may have cached, from the replies that it was sent.
 
-It counts as the kernel does: each entry in a reply is a lookup of an inode, and the kernel says
-when it has forgotten lookups (FORGET). So it is known here which inodes the kernel can have at all.
-Nothing here waits.
+Lookups are counted as in the kernel: each entry in a reply is one lookup of an inode, and FORGET
+reports dropped lookups. The counts show which inodes the kernel can have. Nothing here waits.
 
-The kernel gets attributes in many replies. It ignores those that were overtaken by a notice, but
-not those of an inode that the reply has just created, or that a change has just returned. These are
-sent with no time to cache them; or, for a file that was created and opened, with hardly any
+Many replies carry attributes. The kernel ignores attributes that a notification has overtaken,
+unless the reply has just created the inode or is the result of a change. Those attributes are sent
+with a time to live of 0, or with a very short one for a file that was created and opened
 (`late_replies.py`).
 
-Names may be cached if a notice about them certainly comes after the reply (`late_replies.py`).
+Names may be cached if a notification about them is certain to follow the reply (`late_replies.py`).
 """
 
 from collections.abc import Iterable
@@ -19,7 +18,7 @@ from .nodeids import Nodes
 
 
 class KernelCache:
-    """The same for one mount."""
+    """What the kernel may have cached for one mount."""
 
     def __init__(self, nodes: Nodes | None = None) -> None:
         self._nodes = nodes or Nodes()
@@ -27,23 +26,22 @@ class KernelCache:
         self._attributes: set[int] = set()
         self._names: dict[int, set[bytes]] = {}
         self._pages: dict[int, int] = {}
-        """Of files and listings: the data version of all pages, or MIXED."""
+        """For files and listings, the data version of all cached pages, or MIXED."""
 
-    # --- what it is told
+    # --- what the kernel is sent
 
     def add_lookup(self, inode: int) -> None:
-        """It is told the inode of a name."""
+        """Count one lookup of an inode."""
         self._lookups[inode] = self._lookups.get(inode, 0) + 1
 
     def created(self, directory: int, name: bytes, known: Known, trust_ms: int = 0) -> Known:
-        """What to reply about a name that was created; its attributes may be cached for
-        ``trust_ms``."""
-        self.drop_pages(directory)  # it knows by itself that its listing is old
+        """The reply for a name that was created. Its attributes may be cached for ``trust_ms``."""
+        self.drop_pages(directory)  # the kernel invalidates its listing itself
         trust_ms = min(trust_ms, known.attributes_trust_ms)
         return self.looked_up(directory, name, known._replace(attributes_trust_ms=trust_ms))
 
     def looked_up(self, directory: int, name: bytes, known: Known) -> Known:
-        """What to reply about a name that was looked up."""
+        """The reply for a name that was looked up."""
         inode = known.attributes.inode
         self.add_lookup(inode)
         if inode in self._nodes.variants:
@@ -55,7 +53,7 @@ class KernelCache:
         return known
 
     def listed(self, directory: int, inodes: Iterable[int], names: Iterable[bytes]) -> None:
-        """It is told these inodes in a listing, and may cache the names."""
+        """Record the inodes of a listing, and the names in it that the kernel may cache."""
         lookups = self._lookups
         for inode in inodes:
             lookups[inode] = lookups.get(inode, 0) + 1
@@ -66,20 +64,20 @@ class KernelCache:
             del self._names[directory]
 
     def add_attributes(self, inode: int) -> None:
-        """It may cache the attributes of an inode that it has."""
+        """Record that the kernel may cache the attributes of an inode that it has."""
         self._attributes.add(inode)
 
     def add_name(self, directory: int, name: bytes) -> None:
-        """It may cache a name."""
+        """Record that the kernel may cache a name."""
         self._names.setdefault(directory, set()).add(name)
 
     def add_pages(self, inode: int, version: int) -> None:
-        """It may cache bytes of a file, which are those of a data version."""
+        """Record that the kernel may cache pages of a file at this data version."""
         if self._pages.setdefault(inode, version) != version:
             self._pages[inode] = MIXED
 
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
-        """It has forgotten so many lookups of each inode."""
+        """Subtract the lookups that the kernel has dropped for each inode."""
         for inode, count in inodes:
             left = self._lookups.get(inode, 0) - count
             if left > 0:
@@ -91,45 +89,46 @@ class KernelCache:
             self._names.pop(inode, None)
             self._pages.pop(inode, None)
 
-    # --- what it may have
+    # --- what the kernel may have
 
     def may_have(self, inode: int) -> bool:
-        """Whether it has an inode, or will have it when it has processed its replies."""
+        """Whether the kernel has an inode, or will have it once it has processed its replies."""
         return inode in self._lookups
 
     def has_attributes(self, inode: int) -> bool:
-        """Whether it may have cached the attributes."""
+        """Whether the kernel may have cached the attributes."""
         return inode in self._attributes
 
     def has_name(self, directory: int, name: bytes) -> bool:
-        """Whether it may have cached a name."""
+        """Whether the kernel may have cached a name."""
         return name in self._names.get(directory, ())
 
     def pages_version(self, inode: int) -> int | None:
-        """The data version of all pages of a file that it may have, or MIXED; None: it has none."""
+        """The data version of the pages that the kernel may have of a file: MIXED, or None if
+        none."""
         return self._pages.get(inode)
 
     def with_attributes(self) -> list[int]:
-        """The inodes whose attributes it may have cached."""
+        """The inodes whose attributes the kernel may have cached."""
         return list(self._attributes)
 
     def with_names(self) -> list[int]:
-        """The directories of which it may have cached a name."""
+        """The directories in which the kernel may have cached a name."""
         return list(self._names)
 
-    # --- what it is about to forget
+    # --- what is about to be invalidated
 
     def drop_pages(self, inode: int) -> None:
-        """All pages of a file, or the listing of a directory."""
+        """Stop tracking the pages of a file, or the listing of a directory."""
         self._pages.pop(inode, None)
 
     def drop_attributes(self, inode: int) -> bool:
-        """The attributes; whether it may have cached them."""
+        """Stop tracking an inode's attributes. Returns whether the kernel may have cached them."""
         if inode not in self._attributes:
             return False
         self._attributes.remove(inode)
         return True
 
     def drop_names(self, directory: int) -> set[bytes]:
-        """The names in a directory; which it may have cached."""
+        """Stop tracking the names in a directory. Returns those that the kernel may have cached."""
         return self._names.pop(directory, set())

@@ -1,25 +1,25 @@
-"""The driver of our own: answers the kernel's FUSE protocol on /dev/fuse.
+"""The built-in driver, which speaks the kernel's FUSE protocol on /dev/fuse.
 
-    kernel_driver        its life: negotiate, serve, end
-    loop                 reads requests
-    dispatch             answers them, at once or by a task; interrupts
-    operations           the table: decode a request, call the vfs, encode the reply
-    notifications        what the kernel is to forget
-    coherence            keeps the kernel's caches coherent under promises
-    coherent_operations  the same, put around the table
-    kernel_cache         what the kernel may have cached
-    late_replies         which threads are waited for before the kernel is to forget
-    callers              what the thread that sent a request is doing
-    mappings             shared mappings beside direct I/O
-    passthrough          files that the kernel reads by itself
-    inherited_files      close(2) by a child that inherited the file
-    nodeids              several nodes for one inode
-    st_ino               the inode numbers that programs see
-    directory_modes      directories with a caching mode of their own
-    device               reads and writes on /dev/fuse, and their errors
-    protocol/            the messages
+    kernel_driver.py        life cycle: negotiate, serve, shut down
+    loop.py                 reads requests
+    dispatch.py             answers requests, immediately or by a task; interrupts
+    operations.py           the table: decode a request, call the vfs, encode the reply
+    notifications.py        sends invalidations to the kernel
+    invalidation.py         keeps the kernel's caches coherent under leases
+    coherent_operations.py  adds the coherence steps to the table
+    kernel_cache.py         what the kernel may have cached
+    late_replies.py         the threads that an invalidation must wait for
+    callers.py              inspects the thread that sent a request
+    mappings.py             shared mappings alongside direct I/O
+    passthrough.py          files that the kernel reads directly
+    inherited_files.py      close(2) by a child that inherited the file
+    nodeids.py              several node ids for one inode
+    st_ino.py               the inode numbers that programs see
+    directory_modes.py      per-directory consistency modes
+    device.py               reads and writes on /dev/fuse, and their errors
+    protocol/               the messages
 
-The table of operations is built first, and each part above it adds a step to some entries.
+The table of operations is built first, and each layer above it adds a step to some entries.
 """
 
 import logging
@@ -48,9 +48,9 @@ log = logging.getLogger(__name__)
 
 
 class KernelDriver:
-    """Serves a mount point on an opened /dev/fuse that is mounted there already.
+    """Serves a mount point through a /dev/fuse descriptor that is already mounted on it.
 
-    ``caches`` is for the vfs: the kernel's caches.
+    ``caches`` is the vfs's interface to the kernel's caches.
     """
 
     def __init__(
@@ -64,9 +64,9 @@ class KernelDriver:
         root: int = ROOT,
         numbering: Numbering = st_ino_of,
     ) -> None:
-        """``device``: a descriptor, which ``serve_forever`` closes at its end. ``mode``: the
-        caching mode of ``file_system``. ``open_mode`` opens the modes that directories have; None:
-        these are ignored. ``root``: the inode at the mount point."""
+        """``device`` is a descriptor that ``serve_forever`` closes on exit. ``mode`` is the
+        consistency mode of ``file_system``. ``open_mode`` opens per-directory modes; with None they
+        are ignored. ``root`` is the inode at the mount point."""
         self.agreement: Agreement | None = None
         self._device = Device(device)
         self.caches = KernelNotices(device, root)
@@ -96,7 +96,7 @@ class KernelDriver:
             self.agreement = agree(*arguments, lends=self._passthrough is not None)
         except DisagreementError as error:
             self._refusal = TideError(Code.NOT_SUPPORTED, str(error))
-            self._detached = True  # by the caller, who gets this error and mounts in another way
+            self._detached = True  # the caller gets this error, unmounts and tries another driver
             self._serving.cancel()
             raise self._refusal from None
         self.caches.can_doubt = InitFlag.HAS_EXPIRE_ONLY in self.agreement.flags
@@ -104,9 +104,7 @@ class KernelDriver:
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.agreement.flags:
             self._passthrough.enabled = self.caches.reads_files = True
         if self._mappings.through_pages:
-            log.info(
-                "files that are open with O_RDWR go through the kernel's pages before Linux 6.6"
-            )
+            log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.agreement.minor, self.agreement.flags)
         return self.agreement
 
@@ -114,10 +112,10 @@ class KernelDriver:
         self._loop.dispatcher.interrupt(arguments[0])
 
     async def serve_forever(self) -> None:
-        """Answer the kernel until it unmounts, or until ``unmount``; then complete the requests
-        that must not be left undone.
+        """Serve the kernel until it unmounts or ``unmount`` is called, then finish the requests
+        that must complete.
 
-        NOT_SUPPORTED when this kernel is too old, as its first request shows.
+        Raises NOT_SUPPORTED if the first request shows that the kernel is too old.
         """
         async with trio.open_nursery() as outliving:
             self._loop.dispatcher.outliving = outliving
@@ -147,9 +145,9 @@ class KernelDriver:
                 await self._refuse_until_quiet()
 
     async def _refuse_until_quiet(self) -> None:
-        """A notice that is being sent may block until a request is answered. So all requests are
-        refused until it is sent. Otherwise the thread, and with it the connection, would never
-        end."""
+        """Refuse all requests until the notifications in flight are sent. A notification may block
+        until a request is answered, so its thread, and with it the connection, would otherwise
+        never end."""
         dispatcher = self._loop.dispatcher
         dispatcher.refuses = True
         with trio.CancelScope(shield=True):
@@ -175,17 +173,17 @@ class KernelDriver:
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.
 
-        ``detached``: the mount point is unmounted already, and something else may be there.
+        ``detached``: the mount point is already unmounted, and may have another mount on it.
         """
         self._detached = detached
         self._serving.cancel()
 
 
 def _mount_at(root: int, operations: Operations, dispatcher: Dispatcher) -> None:
-    """Show the inode ``root`` at the mount point, as for a volume by itself.
+    """Show the inode ``root`` at the mount point, for example to mount a single volume.
 
-    The kernel numbers it 1 (FUSE_ROOT_ID). That is translated where messages are read, and where
-    notices are sent (`notifications.py`).
+    The kernel calls it 1 (FUSE_ROOT_ID). The id is translated where requests are read and where
+    notifications are sent (`notifications.py`).
     """
     dispatcher.root = root
     for opcode in (Opcode.RENAME, Opcode.RENAME2):  # the first argument is the new directory

@@ -1,7 +1,7 @@
-"""Replies that the kernel may process after a later notice: which threads are to be waited for.
+"""Tracks the threads that an invalidation must wait for, lest it overtake their replies.
 
-A reply and a notice (`notifications.py`) take different ways. So before the kernel is told to
-forget something, it is made sure that the threads that were told it have processed their replies
+Replies and notifications (`notifications.py`) take different paths through the kernel. So before
+something is invalidated, the threads that received it must have processed their replies
 (`callers.py`).
 """
 
@@ -10,20 +10,20 @@ from collections.abc import Iterable, Sequence
 from .callers import has_processed, wait_processed
 
 CREATE_TRUST_MS = 1
-"""The kernel counts in its own ticks, and rounds up."""
+"""The kernel rounds this up to whole ticks."""
 CREATORS_MAX = 1_024
 LOOKUPS_MAX = 64
-"""Threads of one directory."""
+"""The maximum number of threads tracked per directory."""
 
 
 class CreatedFiles:
-    """Files that were created and opened, while their creators may not have processed the reply.
+    """Files that were created and opened, and whose creators may not have processed the reply.
 
-    Linux asks for the attributes of a file that it has just created once more, for the right to
-    open it. It may cache them for a moment (CREATE_TRUST_MS), which saves that request. But then it
-    takes them as they are, whatever notice came in between. So nobody else is told of the file, and
-    nothing changes in it, before its creator has processed the reply. Only the last file of each
-    thread is of interest.
+    After creating a file, Linux requests its attributes again to check permission to open it.
+    Letting the kernel cache them briefly (CREATE_TRUST_MS) saves that request, but it then accepts
+    them despite any intervening notification. So no other thread learns of the file, and the file
+    does not change, until its creator has processed the reply. Only the last file of each thread is
+    tracked.
     """
 
     def __init__(self) -> None:
@@ -31,8 +31,9 @@ class CreatedFiles:
         self._created: dict[int, int] = {}
 
     def note(self, inode: int, thread: int) -> int:
-        """A thread is told that it has created a file; how long its attributes may be cached."""
-        if not thread or len(self._creators) >= CREATORS_MAX:  # it could not be waited for
+        """Record that a thread has created a file. Returns how long the attributes may be
+        cached."""
+        if not thread or len(self._creators) >= CREATORS_MAX:  # cannot wait for this thread
             return 0
         self._creators.pop(self._created.get(thread, 0), None)
         self._created[thread] = inode
@@ -40,15 +41,15 @@ class CreatedFiles:
         return CREATE_TRUST_MS
 
     def creator_of(self, inode: int) -> int:
-        """The thread that created it and may not have processed the reply; 0: there is none."""
+        """The thread that created an inode and may not have processed the reply; 0 if none."""
         return self._creators.get(inode, 0)
 
     def has_any(self, inodes: Iterable[int]) -> bool:
-        """Whether one of these has such a creator."""
+        """Whether the creator of any of these inodes may not have processed the reply."""
         return not self._creators.keys().isdisjoint(inodes)
 
     async def wait_processed(self, inode: int) -> None:
-        """Return when its creator has processed the reply."""
+        """Wait until the creator of an inode has processed the reply."""
         thread = self._creators.get(inode)
         if thread is not None:
             await wait_processed(thread)
@@ -57,24 +58,24 @@ class CreatedFiles:
 
 
 class RepeatedLookups:
-    """Threads that looked up a name which the kernel had already, by directory.
+    """The threads that looked up a name that the kernel already had, by directory.
 
     A thread that looks up a name that is new to the kernel holds the directory until it has
-    processed the reply. A notice about the name waits for the directory, so it comes later. A
-    thread that looks up a name again, as every path does that leads through a name in doubt, does
-    not hold the directory. So a notice must wait until it has processed the reply: otherwise the
-    kernel would cache the name after it was told to doubt it.
+    processed the reply. A notification about the name waits for the directory, and so comes later.
+    A thread that revalidates a name, as every path through an expired name does, does not hold the
+    directory. A notification must therefore wait until that thread has processed the reply, or the
+    kernel would cache the name after its expiry.
 
-    In some kernels a notice waits in neither case (`notifications.py`, HASTY). There all threads
-    that are told a name are noted.
+    In some kernels a notification waits in neither case (`notifications.py`, ``HASTY``). On those
+    kernels every thread that receives a name is tracked.
     """
 
     def __init__(self) -> None:
         self._threads: dict[int, set[int]] = {}
 
     def note(self, directory: int, thread: int) -> bool:
-        """A thread is about to be told a name. Whether it can be waited for, so that the kernel may
-        cache the name."""
+        """Track a thread that is about to receive a name. Returns whether the thread can be waited
+        for, so that the kernel may cache the name."""
         if not thread:
             return False
         threads = self._threads.setdefault(directory, set())
@@ -86,7 +87,8 @@ class RepeatedLookups:
         return True
 
     def moved(self, directories: Sequence[int]) -> None:
-        """A name moves between these directories, whoever looks it up."""
+        """Merge the threads of directories between which a name moves, since any may be looking it
+        up."""
         if len(set(directories)) == 1:
             return
         threads = set().union(*(self._threads.get(one, ()) for one in directories))
@@ -94,11 +96,13 @@ class RepeatedLookups:
             self._threads.update({directory: set(threads) for directory in directories})
 
     async def wait_processed(self, directory: int) -> None:
-        """Return when all threads that were told names in a directory have processed the reply."""
+        """Wait until all threads that received names in a directory have processed their
+        replies."""
         for thread in tuple(self._threads.get(directory, ())):
             await wait_processed(thread)
             self._threads.get(directory, set()).discard(thread)  # a name may have moved meanwhile
 
     def forget(self, directory: int) -> None:
-        """The kernel has forgotten the directory, so nobody looks up names in it."""
+        """Stop tracking a directory that the kernel has forgotten, and in which no lookup can
+        occur."""
         self._threads.pop(directory, None)

@@ -1,7 +1,7 @@
-"""The request loop: requests are read until there are none, then it waits for the device.
+"""The request loop: reads requests until none is pending, then waits for the device.
 
-All are read into one buffer, again and again. A WRITE that has to wait keeps the buffer, and
-reading continues in another one. After a batch of requests the other tasks of the process run.
+One buffer is reused for all requests. A WRITE that has to wait retains the buffer, and reading
+continues in another. The other tasks of the process run after each batch of requests.
 """
 
 from collections.abc import Callable
@@ -15,9 +15,9 @@ from .operations import Operations
 from .protocol.negotiation import MESSAGE_MAX_BYTES
 
 BATCH_REQUESTS = 128
-"""So many are answered before other tasks run: about a millisecond."""
+"""The number of requests answered before other tasks run: about a millisecond of work."""
 BATCH_BYTES_PER_REQUEST = 16 << 10
-"""A request with data counts as one more for each so many bytes."""
+"""A request with data counts as one more request for each multiple of this size."""
 BUFFERS_KEPT_MAX = 8
 
 BUSY_POLL_S = 50e-6
@@ -25,7 +25,7 @@ POLLS_SKIPPED_MAX = 64
 
 
 class Loop:
-    """Reads requests from a device and has them answered."""
+    """Reads requests from a device and passes them to the dispatcher."""
 
     def __init__(self, device: Device, operations: Operations) -> None:
         self._device = device
@@ -34,13 +34,13 @@ class Loop:
         self.dispatcher = Dispatcher(device, operations, self._give_back)
 
     async def run(self) -> None:
-        """Until it is cancelled; UnmountedError."""
+        """Serve requests until cancelled. Raises UnmountedError."""
         while True:
             self._answer_batch()
             await reactor.wait_readable(self._device.descriptor, self._answer_batch)
 
     def _answer_batch(self) -> bool:
-        """Answer what is there, or a batch of it. True: the loop goes on."""
+        """Answer up to one batch of pending requests. Returns True to continue the loop."""
         receive, handle = self._device.receive, self.dispatcher.handle
         waiting = self.dispatcher.waiting
         buffer = self._take()
@@ -51,7 +51,7 @@ class Loop:
                 length = receive(into)
                 if not length:
                     if left == BATCH_REQUESTS or waiting:
-                        return True  # the next request follows a reply that is not there yet
+                        return True  # the next request depends on a reply that is still pending
                     length = self._busy_poll.poll(lambda: receive(into))
                     if not length:
                         return True
@@ -60,7 +60,7 @@ class Loop:
                 if handle(buffer, length):
                     buffer = into[0] = self._take()
                 if was_idle and waiting:
-                    return True  # the same, and probably there is no other caller
+                    return True  # the only caller, probably, now waits for its reply
             return True
         finally:
             self._give_back(buffer)
@@ -77,9 +77,9 @@ class BusyPoll:
     """Polls for the next request for some microseconds before the process sleeps.
 
     A caller sends its next request as soon as it has a reply: a stat(2) is three requests. Sleeping
-    in between and being woken costs several times as much as a reply, above all when another CPU
-    must be woken. Polling pays only while it succeeds and the CPU has nothing better to do. So
-    after each failure more attempts are skipped, up to POLLS_SKIPPED_MAX.
+    and waking in between costs several times as much as a reply, especially if another CPU must be
+    woken. Polling pays only while it succeeds and the CPU is otherwise idle, so more attempts are
+    skipped after each failure, up to POLLS_SKIPPED_MAX.
     """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
@@ -89,7 +89,7 @@ class BusyPoll:
         self._skipped = 0
 
     def poll(self, receive: Callable[[], int]) -> int:
-        """What ``receive`` returns as soon as it is not 0; 0 when that takes too long."""
+        """Call ``receive`` until it returns non-zero, and return that value; 0 on timeout."""
         if self._skipped < self._to_skip:
             self._skipped += 1
             return 0
@@ -98,7 +98,7 @@ class BusyPoll:
         while True:
             length = receive()
             late = self._now_s() > end_s
-            if late:  # with a request as well: another process had the CPU meanwhile
+            if late:  # even if a request arrived: another process had the CPU meanwhile
                 self._to_skip = min(2 * self._to_skip + 1, POLLS_SKIPPED_MAX)
                 return length
             if length:

@@ -1,23 +1,23 @@
 """Keeps shared mappings coherent with direct I/O.
 
-A write(2) to a file that is open for direct I/O bypasses the page cache, which mappings show. Linux
-(6.6 and later: fs/fuse/file.c, fuse_direct_io) first writes back and drops the pages in its range,
-then sends the bytes. An access to a mapping in between reads a page in again with its old bytes,
-and may change others. Later the whole page is written back, with the old bytes.
+A write(2) to a file that is open for direct I/O bypasses the page cache, which backs mappings.
+Linux (6.6 and later: fs/fuse/file.c, fuse_direct_io) first writes back and drops the pages in the
+range, then sends the data. An access to a mapping in between reads a page in again with the old
+data, and may change other bytes of it. The whole page is later written back, with the old data.
 
-So the kernel keeps no page without the bytes of a write(2):
+Two rules ensure that no cached page lacks the data of a write(2):
 
-- A page that is read in while the write is under way gets its bytes on top, as a processor forwards
+- A page that is read in during the write is overlaid with the written data, as a processor forwards
   a pending store to later loads.
-- Pages that may have been read in before are forgotten first, by a thread that may wait. What was
-  stored in them is written back then, and the bytes go on top of it. Linux before 6.16 forgets a
-  page also while a copy of it is being written back (fs/fuse/file.c,
-  fuse_writepage_args_page_fill): the write waits for that, too.
+- Pages that may have been read in earlier are invalidated first, by a thread that may block. Their
+  changes are written back, and the write is applied on top. Linux before 6.16 can drop a page while
+  a copy of it is still being written back (fs/fuse/file.c, fuse_writepage_args_page_fill), so the
+  write waits for that too.
 
-This costs nothing for files that cannot be mapped for writing: only those open with O_RDWR can.
+This costs nothing for files that cannot be mapped for writing, which requires O_RDWR.
 
-Linux before 6.6 maps no file that is open for direct I/O (ENODEV). There these files go through the
-page cache, and `invalidation.py` is told of their pages.
+Linux before 6.6 cannot map a file that is open for direct I/O (ENODEV). On those kernels such files
+go through the page cache, and their pages are reported to `invalidation.py`.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opco
 from .protocol.requests import NODEID, PID, Arguments, Header
 
 RANGES_MAX = 1_024
-"""Of the pages of one file. When there are more, the kernel is taken to have all pages."""
+"""The most page ranges tracked per file. Beyond this, the kernel is assumed to have all pages."""
 
 
 class _Write:
-    """A write(2) that is under way.
+    """A write(2) in progress.
 
-    ``shown``: where pages have its bytes already. ``waits``: for older pages to be forgotten. The
-    file system does not have the bytes yet, so they can still change.
+    ``shown``: the ranges that were already forwarded to pages. ``waits``: the write is waiting for
+    older pages to be invalidated; the vfs does not have the data yet, so it can still change.
     """
 
     __slots__ = ("data", "end", "shown", "start", "waits")
@@ -64,24 +64,24 @@ class _Write:
 
 
 class _File:
-    """A file that is open with O_RDWR, ``openings`` times. ``pages``: where the kernel may have
-    pages. ``writes``: those by write(2) that are under way."""
+    """A file that is open ``openings`` times with O_RDWR. ``pages``: the ranges that the kernel may
+    have cached. ``writes``: the write(2) calls in progress."""
 
     def __init__(self) -> None:
         self.openings = 0
         self.pages = IntervalSet()
         self.writes: list[_Write] = []
         self._returning: dict[trio.Event, tuple[int, int]] = {}
-        """Ranges that are being written back, and what is set when they are."""
+        """The ranges that are being written back, each keyed by its completion event."""
 
     def keep(self, start: int, end: int) -> None:
-        """The kernel has, or will have, the pages of these bytes."""
+        """Record that the kernel has, or will have, the pages of this range."""
         self.pages.add(*_pages(start, end))
         if len(self.pages) > RANGES_MAX:
             self.pages.add(0, FOREVER)
 
     def forwarded(self, start: int, end: int) -> list[tuple[int, bytes]]:
-        """Bytes of pending writes that a page gets on top, each with its offset in the page."""
+        """The data of pending writes to overlay on a page, as (offset in the page, data) pairs."""
         forwarded = []
         for write in self.writes:
             begin, stop = max(start, write.start), min(end, write.end)
@@ -92,7 +92,7 @@ class _File:
         return forwarded
 
     def written_back(self, start: int, data: memoryview) -> None:
-        """A page that has shown a pending write is written back: its bytes are newer."""
+        """Update pending writes from a written-back page they were forwarded to, which is newer."""
         for write in self.writes:
             if write.waits:
                 for begin, end in write.shown.within(start, start + len(data)):
@@ -100,7 +100,7 @@ class _File:
                     write.data[begin - write.start : end - write.start] = newer
 
     def returns(self, start: int, end: int, written: Awaitable[int]) -> Awaitable[int]:
-        """A page is being written back."""
+        """Track the write-back of a page until ``written`` completes."""
         is_back = trio.Event()
         self._returning[is_back] = start, end
 
@@ -111,13 +111,13 @@ class _File:
         return finally_(written, back)
 
     async def returned(self, start: int, end: int) -> None:
-        """Return when the pages in that range are written back."""
+        """Wait until the pages in the range are written back."""
         for is_back, (begin, stop) in list(self._returning.items()):
             if begin < end and start < stop:
                 await is_back.wait()
 
     def has_older_pages(self, start: int, end: int) -> bool:
-        """Whether the kernel may have pages that lack the bytes of a write to that range."""
+        """Whether the kernel may have pages that lack the data of a write to this range."""
         if not (self.pages.bytes or self.writes):
             return False
         first, last = _pages(start, end)
@@ -126,7 +126,7 @@ class _File:
         )
 
     def begin(self, start: int, data: memoryview, *, waits: bool) -> _Write:
-        """A write(2) is under way from now on."""
+        """Register a write(2) as in progress."""
         write = _Write(start, data, waits)
         if waits:
             self.pages.remove(*_pages(write.start, write.end))
@@ -135,13 +135,12 @@ class _File:
 
 
 def _pages(start: int, end: int) -> tuple[int, int]:
-    """The range of whole pages that contains these bytes."""
+    """The range of whole pages that contains a byte range."""
     return start - start % PAGESIZE, end + -end % PAGESIZE
 
 
 def _with(forwarded: list[tuple[int, bytes]], found: Buffer) -> Buffer:
-    """The page with pending bytes on top. It may end before them, at the end of the file: zeros
-    fill the gap."""
+    """Overlay pending data on a page. If the file ends before that data, zeros fill the gap."""
     page = bytearray(found)
     for at, data in forwarded:
         page.extend(bytes(max(0, at - len(page))))
@@ -153,14 +152,14 @@ class Mappings:
     """The files of a mount, in one mode, that can be mapped for writing."""
 
     through_pages = False
-    """Whether they must not be open for direct I/O (Linux before 6.6)."""
+    """Whether these files must not use direct I/O (Linux before 6.6)."""
 
     def __init__(self, operations: Operations, caches: KernelNotices) -> None:
-        """From now on ``operations`` keeps their pages coherent."""
+        """Wrap ``operations`` to keep the pages of mappable files coherent."""
         self._caches = caches
         self._files: dict[int, _File] = {}
         self._handles: dict[int, tuple[int, int]] = {}
-        """Of each such open file: its inode, and the thread that opened it."""
+        """For each handle that is open with O_RDWR, its inode and the thread that opened it."""
         table = operations.by_opcode
         for opcode, wrapper in (
             (Opcode.OPEN, self._opening),
@@ -173,10 +172,10 @@ class Mappings:
             table[opcode] = table[opcode]._replace(call=wrapper(table[opcode].call))
 
     def opener(self, handle: int) -> int:
-        """The thread that opened a file; 0: it has no number on this machine, or is not known."""
+        """The thread that opened a handle; 0 if it is unknown or has no id on this machine."""
         return self._handles.get(handle, (0, 0))[1]
 
-    # --- which files
+    # --- tracking open files
 
     def _opening(self, call: Call) -> Call:
         def called(header: Header, arguments: Arguments) -> Any:
@@ -199,7 +198,8 @@ class Mappings:
         file.openings += 1
         if opened.keep_cache:  # else the kernel drops all pages at the open(2)
             file.pages.add(0, FOREVER)
-        if self.through_pages and not flags & os.O_APPEND:  # only the servers know its end
+        # only the servers know the end of the file
+        if self.through_pages and not flags & os.O_APPEND:
             return opened._replace(direct_io=False)
         return opened
 
@@ -214,7 +214,7 @@ class Mappings:
 
         return called
 
-    # --- their pages
+    # --- tracking pages
 
     def _reading(self, call: Call) -> Call:
         def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer]:
@@ -236,7 +236,7 @@ class Mappings:
         return called
 
     def _note_pages(self, inode: int) -> None:
-        """The file system takes the bytes for direct I/O."""
+        """Record that the kernel caches pages of a file, although the vfs assumes direct I/O."""
         if self._caches.leases is not None:
             self._caches.leases.keeps_bytes(inode, MIXED)
 
@@ -284,7 +284,7 @@ class Mappings:
         try:
             return await written
         except TideError:
-            if write.shown:  # a page has bytes that were not written
+            if write.shown:  # a page has data that was never written
                 self._caches.invalidate_inode(header[NODEID], attributes_only=False)
             raise
         finally:

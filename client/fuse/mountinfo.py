@@ -1,6 +1,6 @@
-"""The mounts of this machine, from the kernel's list (/proc/self/mountinfo).
+"""Reads this machine's mount table (/proc/self/mountinfo).
 
-Nothing here accesses a mount itself: without its servers it would not answer.
+Nothing here accesses a mount itself, which would not respond if its servers were unreachable.
 """
 
 import os
@@ -15,8 +15,8 @@ FUSERMOUNT = "fusermount3"
 
 
 class Mount(NamedTuple):
-    """One mount of the kernel's list. ``device`` is its st_dev as ``major:minor``, ``owner`` and
-    ``group`` who mounted it, as far as FUSE says so."""
+    """One entry of the mount table. ``device`` is its st_dev as ``major:minor``. ``owner`` and
+    ``group`` identify the mounting user, if FUSE reports them."""
 
     point: str
     type: str
@@ -41,7 +41,7 @@ def mounts() -> list[Mount]:
 
 
 class Place(NamedTuple):
-    """A place where a file system is mounted: a path in a mount namespace (mount_namespaces(7))."""
+    """A location where a file system is mounted: a path in a namespace (mount_namespaces(7))."""
 
     namespace: str
     point: str
@@ -52,11 +52,11 @@ class Place(NamedTuple):
 
 
 def places(device: str) -> set[Place]:
-    """All places where a file system is mounted: also by mount --bind, and in other mount
+    """All locations where a file system is mounted, including bind mounts and other mount
     namespaces.
 
-    Each path is the one that processes in its namespace use. Namespaces of other users are visible
-    to root only.
+    Each path is as seen by processes in its namespace. Only root sees the namespaces of other
+    users.
     """
     found: set[Place] = set()
     looked_at: set[str] = set()
@@ -69,7 +69,7 @@ def places(device: str) -> set[Place]:
                     looked_at.add(namespace)
                 found.update(Place(namespace, one.point) for one in listed if one.device == device)
         except OSError:
-            continue  # it has ended, or is another user's
+            continue  # the process has exited, or belongs to another user
     return found
 
 
@@ -89,10 +89,10 @@ def options_of(mount: Mount) -> list[str]:
 
 
 def find(path: str) -> tuple[str, Mount | None]:
-    """The mount point that a person means by ``path``, and the mount there.
+    """The mount point that a user means by ``path``, and the mount on it.
 
-    The last name is resolved only if need be: without its servers or its process, a mount would
-    hang or fail.
+    The last component is resolved only if necessary, since a mount without its servers or its
+    process would hang or fail.
     """
     parent, name = os.path.split(os.path.abspath(path))
     point = os.path.join(os.path.realpath(parent), name)
@@ -104,8 +104,9 @@ def find(path: str) -> tuple[str, Mount | None]:
 
 
 def _parse(text: bytes) -> Iterator[Mount]:
-    """The kernel escapes only space, tab, newline and backslash (fs/proc_namespace.c). Any other
-    byte can be part of a name, also one that Python takes for the end of a line."""
+    """Parse mountinfo. The kernel escapes only space, tab, newline and backslash
+    (fs/proc_namespace.c). A name can contain any other byte, even one that Python treats as a line
+    ending."""
     for line in filter(None, text.split(b"\n")):
         front, _, back = line.partition(b" - ")
         fields = [_unescape(field) for field in front.split(b" ")]
@@ -121,7 +122,7 @@ def _owner(options: str) -> tuple[int, int]:
 
 
 def source_of(name: str) -> str:
-    """The source of a TideFS mount in the kernel's list. It is ASCII, for libfuse."""
+    """The source of a TideFS mount in the mount table. It is ASCII, as libfuse requires."""
     return SOURCE_PREFIX + name.encode("unicode_escape").decode("ascii")
 
 
@@ -129,7 +130,7 @@ def _read_source(text: str) -> str:
     try:
         return text.encode("ascii").decode("unicode_escape")
     except UnicodeError:
-        return text  # of another program
+        return text  # written by another program
 
 
 def _unescape(field: bytes) -> str:

@@ -1,9 +1,9 @@
-"""Nodes: the numbers by which the kernel knows inodes.
+"""Maps inodes to nodes, the ids by which the kernel knows them.
 
-Usually a node is the inode's number. An inode has other nodes as well when open files of it cannot
-share one (`passthrough.py`), or when it is served in another caching mode than the mount's own
-(`directory_modes.py`). The upper bits of such a node hold a *variant*, or the number of the mode.
-They are removed where messages are read, and a notice about an inode goes to all of its nodes.
+A node is usually the inode number. An inode has further nodes if its open files cannot share one
+(`passthrough.py`), or if it is served in a consistency mode other than the mount's own
+(`directory_modes.py`). The upper bits of such a node hold a *variant* or the mode number. They are
+stripped when requests are read, and a notification about an inode goes to all its nodes.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -18,11 +18,11 @@ T = TypeVar("T")
 _UPPER_BITS_AT = 56
 _VARIANTS = 1 << 7
 OTHER_MODES = _VARIANTS
-"""The number of the first mode that is not the mount's own, which is 0."""
+"""The number of the first additional mode. The mount's own mode is 0."""
 INODE_MASK = (1 << _UPPER_BITS_AT) - 1
 
 _FIELDS = 9
-"""Of a header. Behind them is the node, if it is not the inode's number."""
+"""The number of fields in a header. The node is appended if it differs from the inode number."""
 
 
 class Nodes:
@@ -30,11 +30,11 @@ class Nodes:
 
     def __init__(self) -> None:
         self.variants: dict[int, int] = {}
-        """The current one of each inode that has had several."""
+        """The current variant of each inode that has had several."""
         self._highest: dict[int, int] = {}
 
     def of(self, inode: int) -> int:
-        """The node that the kernel is told."""
+        """The node to give the kernel for an inode."""
         return inode | self.variants.get(inode, 0) << _UPPER_BITS_AT
 
     def others_of(self, inode: int) -> Iterable[int]:
@@ -43,11 +43,12 @@ class Nodes:
         return (inode | variant << _UPPER_BITS_AT for variant in variants)
 
     def next_variant(self, inode: int, in_use: Container[int] = ()) -> None:
-        """From now on the kernel is told another node, which is not ``in_use`` by open files. BUSY.
+        """Switch an inode to a node that is not ``in_use`` by open files. Raises BUSY if all are.
 
         Variants are used in rotation, so that a node is reused as late as possible. The kernel may
         still have that node, but binds it to a backing file only while it has open files
-        (fs/fuse/iomode.c, ``fuse_file_io_release``)."""
+        (fs/fuse/iomode.c, ``fuse_file_io_release``).
+        """
         current = self.variants.get(inode, 0)
         for step in range(1, _VARIANTS):
             variant = (current + step) % _VARIANTS
@@ -58,7 +59,7 @@ class Nodes:
         raise TideError(Code.BUSY, f"inode {inode} is open in too many versions")
 
     def forget(self, inode: int) -> None:
-        """The kernel knows no node of it any more."""
+        """Drop the variants of an inode once the kernel has forgotten all its nodes."""
         if self.variants.pop(inode, None) is not None:
             self._highest.pop(inode, None)
 
@@ -69,7 +70,7 @@ def node_of(header: Header) -> int:
 
 
 def with_inode(header: Header) -> Header:
-    """The header with the inode in place of its node, which is put behind the other fields."""
+    """The header with the inode in place of the node, which is appended as an extra field."""
     node = header[NODEID]
     changed: Any = (*header[:NODEID], node & INODE_MASK, *header[NODEID + 1 :], node)
     return changed  # type: ignore[no-any-return]
@@ -95,10 +96,10 @@ def node_in(mode: int, inode: int) -> int:
 
 
 def in_mode(message: bytes, mode: int) -> bytes:
-    """A notice about an inode, or a reply with a new one, changed to the inode's node in a mode."""
+    """Rewrite a notification or an entry reply to use the inode's node in a mode."""
     return about(message, node_in(mode, inode_of(message))) if mode else message
 
 
 def encoding_in(mode: int, encode: Callable[[int, T], bytes]) -> Callable[[int, T], bytes]:
-    """``encode``, which makes such replies, for inodes that are served in a mode."""
+    """Wrap an encoder of entry replies for inodes that are served in a mode."""
     return (lambda unique, answer: in_mode(encode(unique, answer), mode)) if mode else encode

@@ -1,9 +1,9 @@
-"""Sends notices: what the kernel is to forget. When it must is decided in ``invalidation.py``.
+"""Sends invalidation notifications to the kernel. ``invalidation.py`` decides when.
 
-A notice about a name blocks while a request in that directory is unanswered, and one about pages
-while they are written back. So a thread sends these, never the task that answers requests. A notice
-about attributes blocks for nothing and is sent at once: it must take effect before the open that
-caused it is answered.
+A notification about a name blocks while a request in that directory is unanswered, and one about
+pages blocks while they are written back. These are therefore sent from a thread, never from the
+task that answers requests. A notification about attributes never blocks and is sent immediately: it
+must take effect before the open that caused it is answered.
 """
 
 import errno
@@ -23,9 +23,9 @@ from .protocol import notices
 log = logging.getLogger(__name__)
 
 HASTY = (6, 19), (7, 1)
-"""The first and the last Linux in which a notice about a name does not wait for a thread that is
-processing a reply about that name, as it does in all others (fs/fuse/dir.c,
-fuse_reverse_inval_entry; commit c9ba789dad15). Some have the repair, which cannot be seen."""
+"""The first and last Linux versions in which a notification about a name does not wait for a thread
+that is processing a reply about that name (fs/fuse/dir.c, fuse_reverse_inval_entry; commit
+c9ba789dad15). Some of these kernels have the fix, but that cannot be detected."""
 
 UNMOUNTED = (errno.ENOTCONN, errno.ENODEV, errno.EBADF)
 
@@ -41,13 +41,13 @@ class KernelNotices:
     leases: LeasedCaches | None = None
     reads_files = False
     can_doubt = False
-    """Whether this kernel can look up a name again without forgetting its inode (Linux 6.2)."""
+    """Whether this kernel can expire a name without dropping its inode (Linux 6.2)."""
 
     is_hasty = HASTY[0] <= linux_version(os.uname().release) <= HASTY[1]
 
     def __init__(self, device: int, root: int = ROOT, mode: int = 0) -> None:
-        """``root``: the inode at the mount point. ``mode``: the number of the caching mode that all
-        notices are about (`nodeids.py`)."""
+        """``root`` is the inode at the mount point. ``mode`` is the number of the consistency mode
+        to which all notifications apply (`nodeids.py`)."""
         self._device = device
         self._root = root
         self._mode = mode
@@ -58,22 +58,22 @@ class KernelNotices:
         self._closed = False
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
-        """Forget the attributes and, without ``attributes_only``, the pages of an inode."""
+        """Invalidate the attributes and, unless ``attributes_only``, the pages of an inode."""
         if not attributes_only:
             self._queue(inode, None)
         else:
             self.send(notices.forget_attributes(inode))
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Forget a name."""
+        """Invalidate a name."""
         self._queue(parent, name)
 
     async def forget_inode(self, inode: int) -> None:
-        """Forget attributes and pages. It has taken effect when this returns."""
+        """Invalidate attributes and pages, and wait until that has taken effect."""
         await self.send_from_thread([notices.forget_pages(inode)])
 
     async def look_again(self, parent: int, name: bytes) -> None:
-        """Make the kernel look up a name again, in each mode in which it may know the directory."""
+        """Expire a name, in every mode in which the kernel may know the directory."""
         if self.can_doubt:
             notice = notices.doubt_name(parent, name)
             copies = [notices.for_root(notice, self._root)]
@@ -85,7 +85,7 @@ class KernelNotices:
         self._more.set()
 
     async def send_forever(self) -> None:
-        """Send queued notices, in order, until cancelled."""
+        """Send queued notifications, in order, until cancelled."""
         while True:
             await self._more.wait()
             self._more = trio.Event()
@@ -96,7 +96,7 @@ class KernelNotices:
             )
 
     async def close(self) -> None:
-        """Send nothing more, and wait for the notices that are being sent."""
+        """Stop sending, and wait for the notifications in flight."""
         self._closed = True
         while self._sending:
             await next(iter(self._sending)).wait()
@@ -104,7 +104,7 @@ class KernelNotices:
     async def send_from_thread(
         self, wanted: Iterable[bytes], send: Callable[[bytes], bool] | None = None
     ) -> None:
-        """Send notices that may block. A caller that is cancelled does not wait for them, but
+        """Send notifications that may block. A cancelled caller does not wait for them, but
         ``close`` does."""
         send = send or self.send
         if self._closed:
@@ -125,7 +125,7 @@ class KernelNotices:
         sent.set()
 
     def send(self, notice: bytes) -> bool:
-        """Send one; whether the kernel knew the inode or the name."""
+        """Send one notification. Returns whether the kernel knew the inode or the name."""
         is_known = self._send(notice)
         if self.nodes.variants:
             for other in self.nodes.others_of(notices.inode_of(notice)):
@@ -146,5 +146,5 @@ class KernelNotices:
             if error.errno == errno.ENOENT:
                 return False
             if error.errno not in UNMOUNTED:
-                log.warning("the kernel did not take a notice: %s", error)
+                log.warning("the kernel rejected a notification: %s", error)
         return True

@@ -1,7 +1,7 @@
-"""The dispatch table of the kernel driver: how each kind of request is handed to the vfs.
+"""The dispatch table of the kernel driver, which maps each kind of request to a vfs call.
 
-An operation has three steps: decode the request, call the vfs, encode the reply. The vfs answers at
-once or with an awaitable; the steps are the same for both.
+An operation has three steps: decode the request, call the vfs, encode the reply. The vfs returns
+either a result or an awaitable; the steps are the same for both.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from .translation import DEVICES, KINDS, PARENT_COOKIE, REMOVED, SELF_COOKIE
 Reply: TypeAlias = bytes | list[Buffer]
 Call: TypeAlias = Callable[[Header, Arguments], MaybeAwaitable[Any]]
 Encode: TypeAlias = Callable[[int, Any], Reply]
-"""(number of the request, answer of the vfs) to the message for the kernel."""
+"""Encodes the request's unique id and the result of the vfs as a message for the kernel."""
 
 
 class Operation(NamedTuple):
@@ -53,13 +53,13 @@ class Operation(NamedTuple):
     encode: Encode | None
     """None: the kernel expects no reply."""
     waits_for_lock: Callable[[Arguments], bool] | None = None
-    """Whether a request with these arguments waits for a lock: then any signal ends it at once."""
+    """Whether a request with these arguments waits for a lock, so that any signal ends it."""
     keeps_buffer: bool = False
-    """Its arguments are views of the buffer that was read."""
+    """Whether the arguments are views of the request buffer."""
     outlives: bool = False
-    """It is completed also when the mount ends meanwhile, since nobody else would do it."""
+    """Whether the operation must complete even during shutdown, since nothing else would do it."""
     undo: Callable[[Any], object] | None = None
-    """Releases an answer that the kernel did not take."""
+    """Releases a result that the kernel did not accept."""
 
 
 _MODE, _UID, _GID, _SIZE = (
@@ -97,7 +97,7 @@ class Operations:
     def __init__(
         self, file_system: FileSystem, mode: int = 0, numbering: Numbering = st_ino_of
     ) -> None:
-        """``mode``: the number of the caching mode in which it serves (`nodeids.py`)."""
+        """``mode`` is the number of the consistency mode that the table serves (`nodeids.py`)."""
         self._vfs = file_system
         self._mode = mode
         self._numbering = numbering
@@ -105,7 +105,7 @@ class Operations:
         """Encodes the reply about a name."""
         self.counters = file_system.counters
         self.forgets: list[Callable[[Iterable[tuple[int, int]]], object]] = [file_system.forget]
-        """Called when the kernel has forgotten so many lookups of each inode."""
+        """Callbacks for FORGET, which receive the number of dropped lookups of each inode."""
         self.by_opcode: dict[int, Operation] = {}
         self.inherits: Callable[[int, int], bool] = lambda handle, thread: False
         """Whether a thread has only inherited a handle: see `inherited_files.py`."""
@@ -147,12 +147,12 @@ class Operations:
         self.add(Opcode.READLINK, lambda h, a: vfs.readlink(h[NODEID]), replies.with_payload)
 
     def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
-        """The kernel has forgotten so many lookups of each."""
+        """Report the number of lookups that the kernel has dropped for each inode."""
         for forget in self.forgets:
             forget(inodes)
 
     def _undo_lookup(self, known: Known) -> None:
-        """The kernel did not count the lookup."""
+        """Undo a lookup that the kernel did not count."""
         self.forget([(known.attributes.inode, 1)])
 
     def _mknod(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
@@ -204,7 +204,7 @@ class Operations:
         is_root = header[UID] == 0
 
         def sized(names: list[bytes]) -> Buffer | int:
-            if not is_root:  # xattr(7): hidden from others, which the kernel leaves to us
+            if not is_root:  # xattr(7): only root sees these; the kernel does not filter them
                 names = [name for name in names if not name.startswith(b"trusted.")]
             return _sized(b"".join(name + b"\0" for name in names), space_bytes)
 
@@ -240,7 +240,7 @@ class Operations:
         return None if flushing is None else self._flushed(header[PID], handle, flushing)
 
     async def _flushed(self, thread: int, handle: int, flushing: Awaitable[None]) -> None:
-        """An error of a close(2) by a process that exits is reported to nobody."""
+        """Await a flush. If the closing process is exiting, its error counts as unreported."""
         try:
             await flushing
         except TideError:
@@ -265,8 +265,8 @@ class Operations:
     def _without_privileges(
         self, both: tuple[Known, Opened], mode: int, caller: Caller
     ) -> MaybeAwaitable[tuple[Known, Opened]]:
-        """The file may have existed, and is truncated by a caller who has no right to keep its
-        set-user-id bit."""
+        """Clear the set-user-id and set-group-id bits if an unprivileged caller's create has
+        truncated an existing file."""
         attributes = both[0].attributes
         is_own = attributes.uid == caller.uid and not attributes.mode & _PRIVILEGES & ~mode
         return both if is_own or not attributes.mode & _PRIVILEGES else self._kill(*both)
@@ -360,8 +360,8 @@ class Operations:
         self._vfs.releasedir(arguments[0])
 
     def _readdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Listing]:
-        """Each part is read from the vfs anew, and entries that do not fit are dropped: kept until
-        the next request they might be stale, and the kernel would cache them."""
+        """Read one part of a listing from the vfs. Entries that do not fit are dropped: if retained
+        for the next request they might be stale, and the kernel would cache them."""
         handle, cookie, wanted_bytes = arguments[:3]
         space_bytes = min(wanted_bytes, MESSAGE_MAX_BYTES)
         is_plus = header[OPCODE] == Opcode.READDIRPLUS
@@ -396,7 +396,7 @@ class Operations:
             return then(self._vfs.readdir(handle, 0), filled)
 
         def removed(error: TideError) -> Listing | None:
-            """It has neither parent nor entries."""
+            """A removed directory has neither parent nor entries."""
             return listing if error.code in REMOVED else None
 
         try:
@@ -417,7 +417,8 @@ def _caller(header: Header, umask: int) -> Caller:
 
 
 def _locks(arguments: Arguments) -> bool:
-    """Unlocking has the same opcode, and is never interrupted on a local disk."""
+    """Whether a SETLKW acquires a lock. Unlocking uses the same opcode, and is never interrupted on
+    a local disk."""
     _, _, _, _, kind, _, _ = arguments
     return bool(kind != o.F_UNLCK)
 
@@ -430,7 +431,7 @@ def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:
 
 
 def _sized(value: Buffer, space_bytes: int) -> Buffer | int:
-    """An extended attribute for a buffer of that size; 0 asks for the size that is needed."""
+    """An extended attribute for a buffer of this size. Size 0 requests the required size."""
     if not space_bytes:
         return len(value)
     if len(value) > space_bytes:

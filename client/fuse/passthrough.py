@@ -1,14 +1,14 @@
-"""FUSE passthrough: the kernel reads whole files by itself, from this machine's disk (Linux 6.9).
+"""FUSE passthrough: the kernel reads cached whole files directly from local disk (Linux 6.9).
 
-An open file that only reads, and whose bytes are a file of a local disk, can be *backed* by that
-file. Then its read(2) and mmap(2) do not come here. They return the bytes of the backing file,
-whatever happens to the size and attributes of the inode.
+A read-only open file whose data is a file on a local disk can be *backed* by that file. Its read(2)
+and mmap(2) then bypass the client, and return the data of the backing file regardless of the
+inode's size and attributes.
 
-While a node has a backed open file, the kernel accepts neither an open file of the same node that
-is not backed, nor one with another backing file. So such an open gets another *node*
-(`nodeids.py`): the request fails with ESTALE, upon which Linux restarts open(2) and looks up the
-name again. An open of /proc/PID/fd/N has no name to look up. If it only reads, its second attempt
-gets the same backing file as the others, but its read(2) comes here.
+While a node has a backed open file, the kernel accepts no open file of that node that is unbacked
+or has another backing file. Such an open therefore gets another *node* (`nodeids.py`): the request
+fails with ESTALE, and Linux restarts open(2) and looks up the name again. An open of /proc/PID/fd/N
+has no name to look up. If it is read-only, its second attempt gets the same backing file as the
+others, but the client serves its read(2).
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ _BACKING_OPEN, _BACKING_CLOSE = 0x4010_E501, 0x4004_E502
 
 
 class _NodeUse:
-    """How the open files of a node are served. ``backing``: the file that backs them, which the
-    kernel knows by ``number``; None: they are read from here. ``handles``: their numbers."""
+    """How the open files of a node are served. ``backing`` is their backing file, which the kernel
+    knows as ``number``; None if the client serves the reads. ``handles`` are the open files."""
 
     __slots__ = ("backing", "handles", "number")
 
@@ -67,19 +67,18 @@ class Passthrough:
         self._handles: dict[int, int] = {}
         """The node of each open file."""
         self._kept: OrderedDict[FileShown, int] = OrderedDict()
-        """Backing files that the kernel still has though no open file uses them, with their
-        numbers."""
+        """Backing files that are still registered with the kernel but unused, with their ids."""
         self._reopening: set[int] = set()
         """Threads whose open(2) is restarted with another node."""
 
     def refuse_other(self, header: Header) -> None:
-        """STALE_HANDLE when an open that writes or truncates needs another node."""
+        """Raise STALE_HANDLE if an open that writes or truncates needs another node."""
         use = self._uses.get(node_of(header))
         if use is not None and use.backing is not None:
             self._use_other_node(header, None)
 
     def opened(self, header: Header, opened: Opened) -> Opened:
-        """The reply about a file that was opened; STALE_HANDLE: it needs another node."""
+        """The reply to an open. Raises STALE_HANDLE if the open needs another node."""
         node, local = node_of(header), opened.local
         use = self._uses.get(node)
         if use is None:
@@ -99,7 +98,7 @@ class Passthrough:
         return self._add_handle(node, use, Opened(opened.handle, False, False, local, use.number))
 
     def created(self, both: tuple[Known, Opened]) -> tuple[Known, Opened]:
-        """The same for a create, which may have found an existing file."""
+        """The reply to a create, which may have found an existing file."""
         known, opened = both
         inode = known.attributes.inode
         use = self._uses.get(self._nodes.of(inode))
@@ -111,7 +110,7 @@ class Passthrough:
         return known, self._add_handle(self._nodes.of(inode), use, opened)
 
     def released(self, handle: int) -> None:
-        """An open file was closed."""
+        """Record that an open file was closed."""
         node = self._handles.pop(handle, None)
         if node is None:
             return
@@ -120,7 +119,8 @@ class Passthrough:
         self._end_if_unused(node)
 
     def _next_node(self, inode: int) -> None:
-        """The current node may be reserved for a restarted open(2) that never came."""
+        """Switch to a new node. Frees the current one if it was reserved for a restarted open(2)
+        that never came."""
         current = self._nodes.of(inode)
         self._nodes.next_variant(inode, self._uses)
         self._end_if_unused(current)
@@ -136,7 +136,7 @@ class Passthrough:
 
     def handle_of(self, header: Header) -> int | None:
         """A handle of the node, if the request comes from a process that has it open. (The kernel
-        does not tell the handle: fs/fuse/dir.c, ``fuse_getattr``.)"""
+        does not pass the handle: fs/fuse/dir.c, ``fuse_getattr``.)"""
         use = self._uses.get(node_of(header))
         if use is None or not uses_descriptor(header[PID]):
             return None
@@ -146,7 +146,7 @@ class Passthrough:
         number = self._kept.pop(shown, None)
         if number is not None:
             shown.when_gone = None
-            with suppress(OSError):  # it is unmounted
+            with suppress(OSError):  # already unmounted
                 fcntl.ioctl(self._device.descriptor, _BACKING_CLOSE, BACKING_NUMBER.pack(number))
 
     def _add_handle(self, node: int, use: _NodeUse, opened: Opened) -> Opened:
@@ -172,7 +172,8 @@ class Passthrough:
         shown = local.file_shown
         number = self._kept.pop(shown, 0)
         if not number:
-            request = bytearray(BACKING_MAP.pack(local.descriptor(), 0))  # ioctl returns its result
+            # with a mutable buffer, ioctl returns the call's result
+            request = bytearray(BACKING_MAP.pack(local.descriptor(), 0))
             try:
                 number = fcntl.ioctl(self._device.descriptor, _BACKING_OPEN, request)
             except OSError as error:
@@ -185,13 +186,13 @@ class Passthrough:
         if error.errno != errno.ENFILE:
             self.enabled = False
             reason = os.strerror(error.errno or 0)
-            log.info("the kernel does not read cached files by itself: %s", reason)
+            log.info("FUSE passthrough is disabled: %s", reason)
 
 
 def enable_passthrough(
     operations: Operations, file_system: FileSystem, passthrough: Passthrough
 ) -> None:
-    """From now on the kernel reads by itself the files that it can."""
+    """Wrap ``operations`` so that the kernel reads files directly where it can."""
     _translate_arguments(operations)
     table = operations.by_opcode
     open_, create, tmpfile, getattr_ = (
@@ -239,7 +240,7 @@ def enable_passthrough(
 
 
 def _translate_arguments(operations: Operations) -> None:
-    """Translate nodes that are arguments."""
+    """Strip the variant from nodes that are arguments of requests."""
 
     def translate(opcode: Opcode, change: Any) -> None:
         operation = operations.by_opcode[opcode]

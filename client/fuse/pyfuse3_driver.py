@@ -1,11 +1,11 @@
 """The portable driver: translates between pyfuse3 and the vfs.
 
-There can be only one instance in a process, since pyfuse3 keeps its session in a global.
+A process can have only one instance, since pyfuse3 stores its session in a global.
 
-pyfuse3 3.5 does not pass on everything. "Set this time to now" arrives as the time of this machine.
-XATTR_CREATE and XATTR_REPLACE are checked by pyfuse3 with a getxattr before the setxattr, so two
-racing callers may both succeed. Modes have the umask applied, which a default ACL should have
-replaced. The kernel alone answers locks, fallocate, lseek and copy_file_range.
+pyfuse3 3.5 does not pass on everything. "Set this time to now" arrives as this machine's time.
+pyfuse3 checks XATTR_CREATE and XATTR_REPLACE with a getxattr before the setxattr, so two racing
+callers may both succeed. Modes have the umask applied, even where a default ACL should replace it.
+Locks, fallocate, lseek and copy_file_range are handled by the kernel alone.
 """
 
 import errno
@@ -43,9 +43,9 @@ log = logging.getLogger(__name__)
 
 
 IDLE_READERS = 8
-"""Tasks of pyfuse3 that wait for requests. With fewer it would start new ones for each burst."""
+"""The number of idle pyfuse3 tasks. With fewer, it would start new tasks for each burst."""
 READERS_MAX = 256
-"""Requests that may wait for the network at the same time."""
+"""The maximum number of requests that wait for the network at the same time."""
 
 
 Handler = TypeVar("Handler", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -74,12 +74,12 @@ def _translated(handler: Handler) -> Handler:
 
 
 class Nodes:
-    """The numbers by which the kernel knows inodes. pyfuse3 uses one number for the node and for
-    st_ino, so each request must be translated back (`st_ino.py`)."""
+    """Maps inodes to the node ids that the kernel knows. pyfuse3 uses one number for the node and
+    for st_ino, so each request must be translated back (`st_ino.py`)."""
 
     def __init__(self) -> None:
         self._folded: dict[int, int] = {}
-        """By node, the inodes that cannot be computed from their node. Kept until the unmount."""
+        """The inodes that cannot be computed from their node, by node. Retained until unmount."""
 
     def of(self, inode: int) -> int:
         """The node of an inode."""
@@ -90,7 +90,7 @@ class Nodes:
         return node
 
     def inode(self, node: int) -> int:
-        """The inode of a node. STALE_HANDLE: the node is from a file handle of another mount."""
+        """The inode of a node. Raises STALE_HANDLE for a node from another mount's file handle."""
         inode = inode_of(node) or self._folded.get(node)
         if inode is None:
             raise TideError(Code.STALE_HANDLE, f"node {node}")
@@ -156,8 +156,9 @@ class Operations(pyfuse3.Operations):
         self.counters = file_system.counters
         self._listed: dict[int, int] = {}  # directory handle -> its inode
         self._unprivileged: set[int] = set()
-        """Handles whose writes remove set-user-id and similar bits. The kernel does that only if it
-        caches pages, and does not say who writes. So it depends on who opened the file."""
+        """Handles whose writes clear set-user-id and similar bits. The kernel clears them only if
+        it caches pages, and does not identify the writer, so the user who opened the file
+        decides."""
 
     def _stat(self, known: Known) -> pyfuse3.EntryAttributes:
         return stat_of(known, self._nodes)
@@ -224,7 +225,7 @@ class Operations(pyfuse3.Operations):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        # The flags have the same numbers on both sides: renameat2(2)'s.
+        # Both sides use the flag values of renameat2(2).
         old, new = self._inode(parent_inode_old), self._inode(parent_inode_new)
         await settled(self._vfs.rename(old, name_old, new, name_new, flags))
 
@@ -292,7 +293,7 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
-        # libfuse does not say whether a truncation at the open must remove set-user-id.
+        # libfuse does not report whether a truncating open must clear set-user-id.
         opened = await settled(
             self._vfs.open(self._inode(inode), flags, kill_privileges=ctx.uid != 0)
         )
@@ -328,9 +329,7 @@ class Operations(pyfuse3.Operations):
         try:
             await settled(self._vfs.flush(fh))
         except TideError:
-            self._vfs.flush_unreported(
-                fh
-            )  # the process may be exiting: which one closes is not known
+            self._vfs.flush_unreported(fh)  # the closing process is unknown, and may be exiting
             raise
 
     @_translated
@@ -346,15 +345,15 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
-        # pyfuse3 hands on the handle only: the kernel keeps no listings.
+        # pyfuse3 passes on only the handle, so the kernel caches no listings.
         opened = await settled(self._vfs.opendir(self._inode(inode)))
         self._listed[opened.handle] = self._inode(inode)
         return opened.handle
 
     @_translated
     async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
-        # Each part is read from the vfs anew, and entries that do not fit are dropped: kept until
-        # the next request they might be stale, and the kernel would cache them.
+        # Each part is read from the vfs afresh. Entries that do not fit are dropped: if retained
+        # for the next request they might be stale, and the kernel would cache them.
         if start_id < PARENT_COOKIE and not await self._list_dots(fh, start_id, token):
             return
         cookie = max(start_id - PARENT_COOKIE, 0)
@@ -364,7 +363,8 @@ class Operations(pyfuse3.Operations):
                 return
 
     async def _list_dots(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> bool:
-        """Add ``.`` and ``..``; whether they fitted. The kernel reads only their inode numbers."""
+        """Add ``.`` and ``..``; return whether they fitted. The kernel reads only their inode
+        numbers."""
         inode = self._listed[fh]
         if start_id < SELF_COOKIE and not pyfuse3.readdir_reply(
             token, b".", _bare_directory(self._nodes.of(inode)), SELF_COOKIE
@@ -375,7 +375,7 @@ class Operations(pyfuse3.Operations):
         except TideError as error:
             if error.code not in REMOVED:
                 raise
-            return True  # it has neither parent nor entries
+            return True  # a removed directory has neither parent nor entries
         self._vfs.forget([(parent, 1)])
         return pyfuse3.readdir_reply(
             token, b"..", _bare_directory(self._nodes.of(parent)), PARENT_COOKIE
@@ -401,8 +401,8 @@ def _bare_directory(node: int) -> pyfuse3.EntryAttributes:
 
 
 class Invalidation:
-    """Sends notices, as `notifications.py` does for the kernel driver: those about names and pages
-    from a thread, and those about attributes at once."""
+    """Sends notifications, as `notifications.py` does for the kernel driver: from a thread for
+    names and pages, and immediately for attributes."""
 
     leases: LeasedCaches | None = None
     reads_files = False
@@ -413,7 +413,7 @@ class Invalidation:
         self._more = trio.Event()
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
-        """Forget the attributes and, without ``attributes_only``, the pages of an inode."""
+        """Invalidate the attributes and, unless ``attributes_only``, the pages of an inode."""
         if attributes_only:
             _send({(self.nodes.of(inode), None): True})
             return
@@ -421,20 +421,20 @@ class Invalidation:
         self._more.set()
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Forget a name."""
+        """Invalidate a name."""
         self._queued[self.nodes.of(parent), name] = False
         self._more.set()
 
     async def look_again(self, parent: int, name: bytes) -> None:
-        """Not supported: the kernel looks up a name again when its timeout is over."""
+        """Do nothing: with pyfuse3, a name expires only at the end of its time to live."""
 
     async def forget_inode(self, inode: int) -> None:
-        """Forget attributes and pages. It has taken effect when this returns."""
+        """Invalidate attributes and pages, and wait until that has taken effect."""
         queued: dict[tuple[int, bytes | None], bool] = {(self.nodes.of(inode), None): False}
         await trio.to_thread.run_sync(_send, queued, abandon_on_cancel=True)
 
     async def send_forever(self) -> None:
-        """Send queued notices, in order, until cancelled."""
+        """Send queued notifications, in order, until cancelled."""
         while True:
             await self._more.wait()
             self._more = trio.Event()
@@ -450,9 +450,9 @@ def _send(wanted: dict[tuple[int, bytes | None], bool]) -> None:
             else:
                 pyfuse3.invalidate_entry(inode, name)
         except OSError as error:
-            # ENOENT: the kernel did not know it. ENOTCONN, ENODEV, EBADF: it is unmounted.
+            # ENOENT: the kernel had not cached it. ENOTCONN, ENODEV, EBADF: already unmounted.
             if error.errno not in (errno.ENOENT, errno.ENOTCONN, errno.ENODEV, errno.EBADF):
-                log.warning("the kernel did not forget inode %d %r: %s", inode, name, error)
+                log.warning("the kernel did not invalidate inode %d %r: %s", inode, name, error)
 
 
 class Pyfuse3Driver:
@@ -465,14 +465,14 @@ class Pyfuse3Driver:
         options: set[str],
         invalidation: Invalidation,
     ) -> None:
-        """Mounts; OSError or RuntimeError when libfuse cannot (it says why on stderr)."""
+        """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr."""
         self._invalidation = invalidation
         self._mount_point = mount_point
         self._detached = False
         pyfuse3.init(Operations(file_system, invalidation.nodes), mount_point, options)
 
     async def serve_forever(self) -> None:
-        """Answer the kernel until it unmounts, or until ``unmount``."""
+        """Serve the kernel until it unmounts or ``unmount`` is called."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._invalidation.send_forever)
@@ -484,7 +484,7 @@ class Pyfuse3Driver:
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.
 
-        ``detached``: the mount point is unmounted already, and something else may be there.
+        ``detached``: the mount point is already unmounted, and may have another mount on it.
         """
         self._detached = detached
         pyfuse3.terminate()

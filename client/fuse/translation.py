@@ -23,7 +23,7 @@ SELF_COOKIE = 1
 """``.`` and ``..`` come first in a listing; the cookies of the vfs are shifted accordingly."""
 PARENT_COOKIE = 2
 REMOVED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
-"""What the search for ``..`` ends with in a directory that was removed."""
+"""The errors of a lookup of ``..`` in a directory that was removed."""
 
 STATFS_UNIT_BYTES = 4096
 
@@ -43,7 +43,8 @@ class StatfsFigures(NamedTuple):
 
 
 def statfs_figures(space: Space) -> StatfsFigures:
-    """Without a quota the number of inodes has no limit: as many are free as blocks."""
+    """The figures for statfs(2). Without an inode quota, free inodes are reported as free
+    blocks."""
     free = space.free_bytes // STATFS_UNIT_BYTES
     free_inodes = free if space.free_inodes < 0 else space.free_inodes
     blocks = space.total_bytes // STATFS_UNIT_BYTES

@@ -1,1 +1,1 @@
-"""A mount as a process: its start, its mount point and its end."""
+"""The process of a mount: start-up, mount point, control socket and shutdown."""

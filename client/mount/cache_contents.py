@@ -24,7 +24,7 @@ _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")
 
 
 class Origin(Enum):
-    """Why only the cache has the content of a file."""
+    """Why the contents of a file exist only in the cache."""
 
     OPEN = "written and not closed"
     CLOSED = "not sent"
@@ -32,8 +32,8 @@ class Origin(Enum):
 
 
 class UnsentFile(NamedTuple):
-    """One version of a file. ``source``: its path in the cache; empty: the file is new and empty.
-    ``inode``: 0 for what belongs to no file, such as a damaged journal."""
+    """One version of a file. ``source`` is its path in the cache, or empty for a new, empty file.
+    ``inode`` is 0 for data that belongs to no file, such as a damaged journal."""
 
     inode: int
     source: str
@@ -41,7 +41,7 @@ class UnsentFile(NamedTuple):
 
 
 class _Container(NamedTuple):
-    """Sorts from old to new."""
+    """One container file. Instances sort from oldest to newest."""
 
     is_open: bool
     version: int
@@ -50,8 +50,9 @@ class _Container(NamedTuple):
 
 
 class CacheContents:
-    """One reading of a cache. ``files`` has the newest version of each file first. ``missing``:
-    the inodes whose logged content is not in the cache. ``problems``: what could not be read."""
+    """The result of one scan of a cache. ``files`` has the newest version of each file first.
+    ``missing`` has the inodes whose logged contents are not in the cache. ``problems`` describes
+    what could not be read."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -73,7 +74,7 @@ class CacheContents:
 
     @property
     def backlog(self) -> Backlog:
-        """The counts of the journal."""
+        """The numbers of unsent changes and of conflicts in the journal."""
         return Backlog.of(len(self.journal.changes), self.journal.conflicts)
 
     def _add(self, inode: int, found: list[_Container], is_written: bool, is_new: bool) -> None:
@@ -93,7 +94,8 @@ class CacheContents:
         self.files += files
 
     def _is_unsent(self, inode: int, version: int) -> bool:
-        """A container keeps its local version in its name for a while after it was sent."""
+        """Whether a container is unsent. Its name retains the local version for a while after
+        sending."""
         return version > LOCAL_VERSIONS and not self.journal.tree.sent_as(inode, version)
 
     def _containers(self) -> dict[int, list[_Container]]:

@@ -1,4 +1,4 @@
-"""Finds the caches of this user, and says which of them hold unsent work or conflicts."""
+"""Finds this user's caches, and reports which of them hold unsent work or conflicts."""
 
 import os
 import shlex
@@ -18,8 +18,8 @@ from .remembered import remembered_in
 
 
 class Cache(NamedTuple):
-    """One cache directory. ``files``: how many files have unsent content. ``kept``: how many are
-    in ``aside/``. ``problems``: what could not be read."""
+    """One cache directory. ``files`` counts the files with unsent contents, and ``kept`` the
+    quarantined files in ``aside/``. ``problems`` describes what could not be read."""
 
     directory: Path
     point: str
@@ -32,17 +32,17 @@ class Cache(NamedTuple):
 
     @property
     def has_unsent(self) -> bool:
-        """Whether it has work that the servers lack."""
+        """Whether the cache has work that the servers lack."""
         return bool(self.backlog.changes or self.backlog.refused or self.files)
 
     @property
     def needs_attention(self) -> bool:
-        """Whether there is anything to send, resolve or look at."""
+        """Whether there is anything to send, resolve or inspect."""
         return bool(self.words)
 
     @property
     def words(self) -> list[str]:
-        """What it holds, as phrases."""
+        """Phrases that describe the contents of the cache."""
         words = backlog_words(self.backlog)
         if self.files and not self.backlog.changes:
             words.append(_count(self.files, "unsent file"))
@@ -52,7 +52,7 @@ class Cache(NamedTuple):
 
     @property
     def notice(self) -> str:
-        """What it holds, and the remedies."""
+        """A message that describes the contents of the cache and the remedies."""
         point, directory = shlex.quote(self.point), shlex.quote(str(self.directory))
         remedies = []
         if self.is_mounted and self.backlog.changes:
@@ -87,8 +87,9 @@ def _count(number: int, noun: str) -> str:
 def survey(
     directories: Iterable[Path] | None = None, *, reads_mounted: bool = False
 ) -> list[Cache]:
-    """The caches in ``directories``; None: all of this user. The counts of a mounted cache are zero
-    without ``reads_mounted``: to ask its mount is faster than to read its journal."""
+    """Scan the caches in ``directories``, or all of this user's caches if None. Unless
+    ``reads_mounted`` is set, the counts of a mounted cache are zero: querying its mount is faster
+    than reading its journal."""
     locked = _locked_inodes()
     caches = [
         _identify(one, locked)
@@ -111,7 +112,8 @@ def _identify(directory: Path, locked: set[int]) -> Cache:
 
 
 def _locked_inodes() -> set[int]:
-    """The inode numbers in /proc/locks (proc(5)). To probe a lock would fail a starting mount."""
+    """The inode numbers in /proc/locks (proc(5)). Probing a lock would make a starting mount
+    fail."""
     try:
         words = Path("/proc/locks").read_text().split()
     except OSError:

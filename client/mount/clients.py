@@ -1,6 +1,6 @@
-"""The clients of one mount: its own, and one for each other caching mode that a directory has.
+"""The clients of one mount: its own, and one for each other consistency mode of a directory.
 
-They are as independent of each other as those of two mounts.
+They are as independent of each other as the clients of two mounts.
 """
 
 import logging
@@ -21,7 +21,7 @@ OpenClient = Callable[[Mode], Awaitable[Client]]
 
 
 class Clients:
-    """All clients of a mount. ``own`` is the one of the mount's own mode."""
+    """All clients of a mount. ``own`` is the client for the mount's own mode."""
 
     def __init__(self, own: Client, opener: OpenClient, *, is_hard: bool) -> None:
         self.own = own
@@ -31,12 +31,12 @@ class Clients:
 
     @property
     def disconnectable(self) -> Client | None:
-        """The client that can work without servers, if one has such a mode."""
+        """The client that can work offline, if there is one."""
         return next((client for client in self._all if client.disconnection is not None), None)
 
     @property
     def standing(self) -> Standing:
-        """What all of them still have to write."""
+        """The combined write-back state of all clients."""
         all_standing = [client.standing for client in self._all]
         return Standing(
             sum(one.unwritten_bytes for one in all_standing),
@@ -60,21 +60,21 @@ class Clients:
             except TideError as error:
                 if error.code is not Code.DISCONNECTED or not self._is_hard:
                     raise
-                log.warning("mode %s, which a directory has, waits: %s", name, error)
+                log.warning("the client for directories in mode %s is waiting: %s", name, error)
             else:
                 break
         client.vfs.kernel = kernel
         self._all.append(client)
-        log.info("a directory has the mode %s: a client for it is open", name)
+        log.info("opened a client for directories in mode %s", name)
         return client.vfs
 
     def leave_kernel(self) -> None:
-        """The driver has ended."""
+        """Detach all clients from the kernel's caches, after the driver has stopped."""
         for client in self._all:
             client.vfs.kernel = None
 
     async def close(self) -> None:
-        """Close all, as ``Client.close`` does. The first TideError says what was not written."""
+        """Close all clients with ``Client.close``. Raises the first TideError of the write-back."""
         failures: list[TideError] = []
 
         async def close(client: Client) -> None:

@@ -1,9 +1,9 @@
-"""Answers commands such as ``tidefs disconnect`` and ``tidefs snapshot create``.
+"""Serves a mount's control socket, for commands such as ``tidefs disconnect``.
 
-They connect to a Unix socket beside the mount's status file. Only the user who has mounted can open
-it. The messages are in `fs/messages/mount.py`. Who connects gets answers only; what a command does
-to files it does with the rights of its user, through the mount or by `control_conflicts.py`. A
-request for a snapshot is passed on to the leader, which that user can also ask directly.
+Commands connect to a Unix socket beside the mount's status file, which only the mounting user can
+open. The messages are in `fs/messages/mount.py`. The socket grants no extra privileges: a command
+changes files with the permissions of its user, through the mount or through `control_conflicts.py`.
+``tidefs snapshot create`` is relayed to the leader, which that user can also contact directly.
 """
 
 from __future__ import annotations
@@ -62,10 +62,10 @@ PLANNED_AT_ONCE = 200
 
 
 class Control:
-    """The answers of one mount."""
+    """The control request handlers of one mount."""
 
     def __init__(self, clients: Clients, root: int = ROOT, directory: str = "") -> None:
-        """``root``: the inode at the mount point. ``directory``: of the cache."""
+        """``root`` is the inode at the mount point. ``directory`` is the cache directory."""
         self._clients = clients
         self._root = root
         self._walks: _Walks | None = None
@@ -94,7 +94,7 @@ class Control:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Answer on a socket, until cancelled. Without it the mount works all the same."""
+        """Serve the socket until cancelled. If it cannot be created, the mount works without it."""
         try:
             listener = await ports.network.listen(f"unix:{path}")
             os.chmod(path, 0o600)
@@ -126,14 +126,14 @@ class Control:
 
     @property
     def _client(self) -> Client:
-        """The client that can work without servers."""
+        """The client that can work offline. Raises INVALID if there is none."""
         client = self._clients.disconnectable
         if client is None:
             mode = self._clients.own.vfs.core.mode.name
             raise TideError(
                 Code.INVALID,
                 f"it is mounted in mode {mode}, which needs its servers; only mode coda can work"
-                " without: tidefs mount --mode coda",
+                " offline: tidefs mount --mode coda",
             )
         return client
 
@@ -161,7 +161,7 @@ class Control:
         status = self._status()
         try:
             await self._parts.local.journal.sync()
-        except TideError as error:  # to reconnect is the remedy for a full disk
+        except TideError as error:  # only warn: reconnecting is the remedy for a full disk
             log.warning("the order may not survive a remount: %s", error)
         return status
 
@@ -180,7 +180,8 @@ class Control:
         )
 
     async def _snapshot(self, request: CreateOwnSnapshot) -> Message:
-        """A directory that was created offline has another inode number on the servers."""
+        """Relay a snapshot request. A directory that was created offline has another inode number
+        on the servers."""
         own = self._clients.own
         if own.disconnection is not None:
             request = replace(request, inode=own.disconnection.servers.numbers.there(request.inode))
@@ -204,7 +205,7 @@ class Control:
 
     @property
     def _walking(self) -> _Walks:
-        assert self._walks is not None, "it is made before there are requests"
+        assert self._walks is not None, "it is created before the first request"
         return self._walks
 
     @property
@@ -235,7 +236,7 @@ class Control:
 
 
 class _Walks:
-    """The last walk through the hoard: it goes on when the command that began it has ended."""
+    """The latest hoard walk, which continues after the command that started it has exited."""
 
     def __init__(self, nursery: trio.Nursery, hoard: Callable[[], Hoard]) -> None:
         self.progress = Walk(0, 0, 0, 0, 0, running=False)
@@ -244,7 +245,7 @@ class _Walks:
         self._hoard = hoard
 
     def start(self, *, fetch: bool) -> Walk:
-        """Begin one, unless one is running."""
+        """Start a walk, unless one is running."""
         if not self.progress.running:
             hoard = self._hoard()
             self.progress = Walk(0, 0, 0, 0, 0, running=True)
@@ -266,8 +267,8 @@ class _Walks:
             )
         except TideError as error:
             trouble = error.detail or str(error)
-        except Exception as error:  # the mount goes on
-            log.exception("a walk through the hoard")
+        except Exception as error:  # a bug must not end the mount
+            log.exception("a hoard walk failed")
             trouble = f"an internal error, see the log of the mount: {error}"
         finally:
             self.progress = replace(self.progress, running=False, trouble=trouble)

@@ -30,8 +30,8 @@ from .control_lists import MountPaths, first_part
 
 LISTED_AT_ONCE = 100
 LOCATE_MS = 1_500
-"""The time for finding the current paths in one part of the list. If the servers do not answer in
-that time, the part has the recorded paths."""
+"""The time limit for finding the current paths in one page of the list. If the servers do not
+respond in time, the page has the recorded paths."""
 
 
 class ConflictControl:
@@ -85,7 +85,7 @@ class ConflictControl:
     async def _create_refused(self, request: CreateRefused) -> NamesChanged:
         redo = self._conflict(request.number).redo
         if redo is None or redo.action not in (Action.WRITE, Action.MKDIR, Action.SYMLINK):
-            raise TideError(Code.INVALID, f"conflict {request.number} is no refused creation")
+            raise TideError(Code.INVALID, f"conflict {request.number} is not a refused creation")
         return NamesChanged(await self._parts().guarded.create(request.name, redo))
 
     async def _replace_content(self, request: ReplaceContent) -> Done:

@@ -1,4 +1,4 @@
-"""Paths and long lists in the replies to commands (`control.py`)."""
+"""Translates paths and splits long lists into pages, for control replies (`control.py`)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
@@ -8,35 +8,36 @@ from ...fs.errors import Code, TideError
 T = TypeVar("T")
 
 PART_MAX_CHARACTERS = 64 * 1024
-"""The texts in one part of a long list. A single path may be longer."""
+"""The limit on the text in one page of a list. A single path may exceed it."""
 
 
 class MountPaths:
-    """Paths within the mount, and in the file system, of which it may show a part only."""
+    """Translates between paths in the mount and in the file system, of which it may show a
+    subtree."""
 
     def __init__(self, root: str) -> None:
-        """``root``: the path of the mount's root; empty for that of the file system."""
+        """``root`` is the path of the mount's root; empty for the root of the file system."""
         self._root = root
 
     def inside(self, path: str) -> str:
-        """In the file system. NOT_SUPPORTED when it is not known where the mount's root is."""
+        """The file system path for a path in the mount. Raises NOT_SUPPORTED if the path of the
+        mount's root is unknown."""
         if self._root and not self._root.startswith("/"):
             raise TideError(
                 Code.NOT_SUPPORTED,
-                "this mount shows one volume only; paths can be kept with a mount of the whole file"
-                " system",
+                "this mount shows one volume only; to hoard paths, mount the whole file system",
             )
         return (self._root + path).rstrip("/") or "/"
 
     def shown(self, path: str) -> str:
-        """Within the mount."""
+        """The path in the mount for a file system path."""
         if self._root and (path + "/").startswith(self._root + "/"):
             return path[len(self._root) :] or "/"
         return path
 
 
 def first_part(items: Iterable[T], text: Callable[[T], str]) -> tuple[list[T], bool]:
-    """As many items as fit into one reply, and whether these are all."""
+    """As many items as fit in one reply, and whether that is all of them."""
     part: list[T] = []
     characters = 0
     rest: Iterator[T] = iter(items)

@@ -1,4 +1,4 @@
-"""Tells the user of conflicts and refused changes: in the log, and by ``-o on_conflict=``."""
+"""Notifies the user of conflicts and refused changes, in the log and by ``-o on_conflict=``."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from .caches import Cache, survey
 log = logging.getLogger(__name__)
 
 PAUSE_S = 1
-"""Conflicts are collected for so long before the command runs."""
+"""Conflicts are collected for this long before the command runs."""
 PAUSE_MAX_S = 60
-"""The pause doubles up to this while conflicts keep coming."""
+"""The pause doubles up to this limit while conflicts continue to arrive."""
 TIMEOUT_S = 60
 KILL_TIMEOUT_S = 1
 SURVEY_TIMEOUT_S = 5
@@ -38,7 +38,7 @@ So the child loads a shell, which passes on its arguments without interpreting t
 
 
 class Notices:
-    """The notices of one mount. At most one command runs at a time."""
+    """The conflict notifier of one mount. At most one command runs at a time."""
 
     def __init__(self, point: str, root: int, command: Sequence[str]) -> None:
         """``root``: the inode at the mount point. ``command``: empty if there is none."""
@@ -72,7 +72,7 @@ class Notices:
             self._wake.set()
 
     def _path(self, conflict: Conflict) -> str:
-        """An absolute path, so that no name looks like an option."""
+        """The absolute path of a conflict, so that no name looks like an option."""
         assert self._local is not None, "see watch"
         root = self._local.tree.path(self._root).rstrip("/")
         inside = f"{conflict.path}/".removeprefix(f"{root}/").strip("/")
@@ -92,7 +92,8 @@ class Notices:
             self._wake = trio.Event()
 
     def _take(self) -> list[Conflict]:
-        """The unresolved ones among the pending conflicts, as many as fit into one command."""
+        """Take as many pending conflicts as fit in one command, skipping those that were
+        resolved."""
         assert self._local is not None, "see watch"
         taken: list[Conflict] = []
         size_bytes = 0
@@ -121,7 +122,7 @@ class Notices:
 
 
 async def log_other_caches(own: str) -> None:
-    """Log what waits in the unmounted caches of this user, except for the directory ``own``."""
+    """Log the pending work in this user's unmounted caches, except for the directory ``own``."""
 
     def others() -> Sequence[Cache]:
         return survey(one for one in all_directories() if str(one) != own)
@@ -133,7 +134,7 @@ async def log_other_caches(own: str) -> None:
 
 
 async def _run(words: Sequence[str], environment: dict[str, str]) -> str:
-    """Run a command with the output of the mount; how it has failed, or the empty string."""
+    """Run a command with the mount's stdout and stderr. Returns how it failed; empty on success."""
     process = await trio.lowlevel.open_process(
         words, stdin=subprocess.DEVNULL, cwd="/", env=environment, start_new_session=True
     )

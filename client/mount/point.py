@@ -24,7 +24,7 @@ STALE_CHECK_S = 5.0
 
 
 def check_machine() -> None:
-    """NOT_SUPPORTED when this machine cannot mount anything, with the remedy."""
+    """Raise NOT_SUPPORTED, with the remedy, if this machine cannot mount anything."""
     try:
         mode = os.stat(FUSE_DEVICE).st_mode
     except OSError as error:
@@ -60,10 +60,10 @@ def _check_device_opens() -> None:
 
 
 async def free_point(path: str) -> str:
-    """The absolute path of a mount point that can be used now.
+    """Check that a mount point is usable, and return its absolute path.
 
-    The mount of a crashed client is unmounted first. NO_ENTRY, NOT_A_DIRECTORY, ACCESS_DENIED; BUSY
-    when something is mounted there.
+    The mount of a crashed client is unmounted first. Raises NO_ENTRY, NOT_A_DIRECTORY,
+    ACCESS_DENIED, or BUSY if something is mounted on it.
     """
     point, mount = mountinfo.find(path)
     try:
@@ -73,27 +73,29 @@ async def free_point(path: str) -> str:
             Code.NO_ENTRY, f"mount point {point!r}: it is not UTF-8 text; choose another name"
         ) from None
     while mount is not None and mount.ours and await _is_stale(mount):
-        log.warning("%s is the mount of a client that has ended: it is replaced", point)
+        log.warning("%s is the stale mount of a client that has exited: replacing it", point)
         detach(point, lazy=True)
         point, mount = mountinfo.find(path)
     if mount is not None:
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
         remedy = f"tidefs umount {point}" if mount.ours else f"umount {point}"
         raise TideError(
-            Code.BUSY, f"{name} ({mount.type}) is mounted on {point}; first do: {remedy}"
+            Code.BUSY, f"{name} ({mount.type}) is mounted on {point}; first run: {remedy}"
         )
     try:
         if not stat.S_ISDIR(os.stat(point).st_mode):
             raise TideError(Code.NOT_A_DIRECTORY, f"mount point {point}")
     except FileNotFoundError:
-        raise TideError(Code.NO_ENTRY, f"mount point {point} (make it first: mkdir)") from None
+        raise TideError(
+            Code.NO_ENTRY, f"mount point {point} (create it first with mkdir)"
+        ) from None
     except OSError as error:
         raise TideError(Code.ACCESS_DENIED, f"mount point {point}: {error.strerror}") from None
     return point
 
 
 async def _is_stale(mount: mountinfo.Mount) -> bool:
-    """Whether its process has ended: then the kernel has aborted the connection."""
+    """Whether the mount's process has exited, so that the kernel has aborted the connection."""
     if status_file.status_of(mount) is not None:
         return False
 
@@ -114,7 +116,7 @@ def _is_aborted(mount: mountinfo.Mount) -> bool:
 
 
 def _is_aborted_for_owner(mount: mountinfo.Mount) -> bool:
-    """The same as the mount's owner: root may not access a mount of another user."""
+    """Try statfs(2) as the mount's owner, since root may not access another user's mount."""
     try:
         asked = subprocess.run(
             ["stat", "--file-system", "--", mount.point],

@@ -1,8 +1,8 @@
-"""One mount as a process: real ports, a client, the driver, and a clean end.
+"""Runs one mount as a process: real ports, a client, the driver, and a clean shutdown.
 
-The process ends when the kernel unmounts, or on SIGTERM, SIGINT or SIGHUP. Then all changes are
-written and the session is closed. On a hard mount that may take as long as the servers are away. A
-second signal ends the process at once, and the log says what is lost.
+The process shuts down when the kernel unmounts, or on SIGTERM, SIGINT or SIGHUP. It then writes
+back all changes and closes the session. On a hard mount that takes as long as the servers are
+unreachable. A second signal ends the process immediately, and the log reports what is lost.
 """
 
 import logging
@@ -57,28 +57,29 @@ SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class MountRequest(NamedTuple):
-    """What to mount where. ``name`` is what a list of mounts shows."""
+    """What to mount where. ``name`` appears in the mount table."""
 
     addresses: Sequence[str]
     point: str
     name: str
     options: MountOptions = MountOptions()
     readdress: Readdress | None = None
-    """Returns the present ``addresses``, where they may change."""
+    """Returns the current ``addresses``, if they can change."""
     root: int = ROOT
     """The inode at the mount point; for a snapshot, the highest directory that may be used."""
     identity: Path | None = None
-    """The directory with the identity for the ports of the servers; None: the user may have one."""
+    """The directory with the TLS identity for the servers. None: the user's own identity, if
+    any."""
     memory: MemberMemory | None = None
-    """The members that this machine remembers."""
+    """The member addresses that this machine has stored."""
 
 
 async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None:
-    """Mount, call ``on_ready`` when the mount can be used, serve until it ends.
+    """Mount, call ``on_ready`` once the mount is usable, and serve until it ends.
 
-    TideError before ``on_ready``: what is wrong with the machine, the mount point or the servers.
-    After it: what could not be written at the end. A signal before ``on_ready`` just ends the
-    mount.
+    A TideError before ``on_ready`` describes a problem with the machine, the mount point or the
+    servers. A later one describes what could not be written back at shutdown. A signal before
+    ``on_ready`` simply ends the mount.
     """
     check_machine()
     request = request._replace(point=await free_point(request.point))
@@ -139,7 +140,8 @@ async def _mount_and_serve(
             on_ready()
 
         try:
-            # Before the mount exists: it may hide a cache, and this process must not read it.
+            # Before mounting: the mount may cover a cache, and this process must not read its own
+            # mount.
             await log_other_caches(_lone_directory(request) if clients.disconnectable else "")
             await _Mounting(clients, request, ready, end, progress, ports).serve()
         finally:
@@ -156,11 +158,11 @@ def _directory(options: MountOptions, point: str) -> AbstractContextManager[str]
 
 
 async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
-    """Without servers, the files on this machine must be those that the request is about."""
+    """Record what is mounted or, if offline, check that the cache matches the mount request."""
     point, addresses, cluster = request.point, request.addresses, client.meta.cluster
     parts = client.disconnection
     if parts is not None:
-        parts.local.tree.mount(request.root)  # before the first walk through the hoard
+        parts.local.tree.mount(request.root)  # before the first hoard walk
         is_ordered = parts.local.order is Order.DISCONNECT
         if cluster and is_ordered and parts.local.tree.inode(request.root) is None:
             log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
@@ -181,7 +183,7 @@ async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
 
 
 async def _note_end(request: MountRequest, clients: Clients) -> None:
-    """Tell the next mount how many changes are only on this machine."""
+    """Record for the next mount how many changes exist only on this machine."""
     options, point = request.options, request.point
     if options.mode.disconnects:
         disk = RealDisk(_lone_directory(request))
@@ -189,12 +191,12 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
 
 
 def _lone_directory(request: MountRequest) -> str:
-    """The directory of a client that works without servers."""
+    """The cache directory of a client that can work offline."""
     return directory_of(request.options.cache_directory, request.point, works_alone=True)
 
 
 async def _close(clients: Clients, progress: Progress) -> None:
-    """Write all changes. What is lost is reported in the log and to ``tidefs umount``."""
+    """Write back all changes. Losses are reported in the log and to ``tidefs umount``."""
     reason = ""
     try:
         await clients.close()
@@ -206,7 +208,7 @@ async def _close(clients: Clients, progress: Progress) -> None:
 
 
 class _End:
-    """The first signal requests a clean end, the second one an immediate end."""
+    """Handles signals: the first requests a clean shutdown, the second an immediate exit."""
 
     def __init__(self, abort: trio.CancelScope) -> None:
         self.requested = trio.Event()
@@ -223,7 +225,7 @@ class _End:
 
 
 class _Mounting:
-    """From the first driver that works to the end of the mount."""
+    """Serves the mount with the first driver that works, until it is unmounted."""
 
     def __init__(
         self,
@@ -245,7 +247,7 @@ class _Mounting:
         """The root of the snapshot, if the mount shows one."""
 
     async def serve(self) -> None:
-        """NOT_SUPPORTED, with all reasons, when no driver works here."""
+        """Try each driver in turn. Raises NOT_SUPPORTED, with all reasons, if none works."""
         if text := self._request.options.snapshot:
             self._snapshot = await find_snapshot(self._clients.own.meta, self._request.root, text)
         for name in candidates(self._request.options):
@@ -273,7 +275,7 @@ class _Mounting:
         return driver
 
     async def _serve_with(self, name: DriverName) -> None:
-        """NOT_SUPPORTED when this driver cannot be used here."""
+        """Serve the mount with one driver. Raises NOT_SUPPORTED if that driver is unusable here."""
         point, driver = self._request.point, self._open_driver(name)
         mount = mountinfo.mount_at(point)
         if mount is not None:
@@ -307,12 +309,12 @@ class _Mounting:
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
         try:
-            # Bytes that were written through a mapping may still be in the kernel.
+            # Data that was written through a mapping may still be in the kernel.
             await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
             await trio.to_thread.run_sync(_detach, point, False, abandon_on_cancel=True)
             return  # the driver sees that it is unmounted
         except TideError as error:
-            log.warning("%s: they are cut off", error.detail)
+            log.warning("%s: unmounting anyway", error.detail)
         except OSError as error:
             log.warning("%s: %s", point, error)
         try:
@@ -324,11 +326,11 @@ class _Mounting:
             driver.unmount(detached=True)
 
     async def _announce(self, name: DriverName, mount: mountinfo.Mount | None) -> None:
-        """The mount is ready when stat(2) of its root succeeds."""
+        """Announce that the mount is ready, once stat(2) of its root succeeds."""
         point, options = self._request.point, self._request.options
         await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
         if mount is not None:
-            set_read_ahead(mount.device, options.read_ahead_bytes)  # the kernel has set its own
+            set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
         why = "; ".join(self._reasons) or ("as asked for" if options.driver else "the default")
         log.info("mounted on %s by the %s driver: %s", point, name, why)
         sd_notify.notify("READY=1", f"STATUS=mounted on {point}")

@@ -1,5 +1,4 @@
-"""Reports what a mount still has to write: to ``tidefs umount``, the log, and the service
-manager."""
+"""Reports a mount's pending write-back to ``tidefs umount``, the log and the service manager."""
 
 import logging
 
@@ -15,11 +14,11 @@ log = logging.getLogger(__name__)
 POLL_S = 0.5
 GAVE_UP = "it was told not to wait for the servers"
 LOG_EACH = 4
-"""While the mount ends, one poll in so many is logged."""
+"""During shutdown, one poll in this many is logged."""
 
 
 class Progress:
-    """The progress of one mount. ``status_file``: set when it is mounted."""
+    """The write-back progress of one mount. ``status_file`` is set once it is mounted."""
 
     def __init__(self, clients: Clients) -> None:
         self.status_file: StatusFile | None = None
@@ -28,12 +27,13 @@ class Progress:
         self._logged = ""
 
     def set_ending(self) -> None:
-        """The mount point is unmounted: from now on someone may wait for the end."""
+        """Record that the mount point is unmounted, so that a user may be waiting for the
+        shutdown."""
         self._ending = True
         sd_notify.notify("STOPPING=1")
 
     async def report_forever(self) -> None:
-        """Until cancelled."""
+        """Report the progress until cancelled."""
         polls = 0
         while True:
             await trio.sleep(POLL_S)
@@ -52,9 +52,10 @@ class Progress:
             sd_notify.notify(f"STATUS={text}")
 
     def close(self, reason: str) -> None:
-        """Everything is written, or ``reason`` says why it never will be."""
+        """Report the outcome: everything was written back, or ``reason`` says why it never will
+        be."""
         unwritten_bytes = self._clients.standing.unwritten_bytes
-        outcome = f"something that was written here is lost: {reason}" if reason else ""
+        outcome = f"some data written here is lost: {reason}" if reason else ""
         if unwritten_bytes:
             outcome = (
                 f"{unwritten_bytes} bytes that were written here are lost: {reason or GAVE_UP}"

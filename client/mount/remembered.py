@@ -1,7 +1,7 @@
-"""What was mounted on a mount point in a mode that works without servers.
+"""Records what was mounted on a mount point in a mode that can work offline.
 
-With this the next mount there needs no server: neither to find the root of a volume, nor to learn
-its mode. It is a file in the directory of the cache (``cache_dir.py``).
+With this record, the next mount on that point needs no server to find the root of a volume or its
+mode. The record is a file in the cache directory (``cache_dir.py``).
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,8 @@ NAME = "mounted"
 
 
 class Shown(msgspec.Struct, frozen=True):
-    """A volume that was mounted there. ``is_mode_asked``: else the mode is that of the volume."""
+    """A volume that was mounted on the point. Unless ``is_mode_asked``, ``mode`` is the
+    volume's."""
 
     root: int
     mode: str
@@ -29,25 +30,28 @@ class Shown(msgspec.Struct, frozen=True):
 
 
 class Remembered(msgspec.Struct, frozen=True):
-    """``addresses``: of the metaservers. ``volumes``: by name; the empty one is the whole tree."""
+    """The stored record. ``addresses`` are those of the metaservers. ``volumes`` is keyed by name;
+    the empty name is the whole tree."""
 
     addresses: list[str] = []
     volumes: dict[str, Shown] = {}
     kept_changes: int | None = 0
-    """How many changes no server had when the last mount ended; None: it has not, or was killed."""
+    """The number of unsent changes when the last mount ended. None: it is running, or was
+    killed."""
     conflicts: int | None = None
-    """How many conflicts were unresolved then; None: a mount of release 0.2 has not counted."""
+    """The number of unresolved conflicts when the last mount ended. None: release 0.2 did not
+    count."""
     point: str = ""
-    """The mount point: the name of the cache may have only its end."""
+    """The mount point. The name of the cache directory may contain only its last part."""
 
 
 def remembered(options: MountOptions, point: str) -> Remembered:
-    """What is known of earlier mounts on this point. Nothing is locked."""
+    """Read the record of earlier mounts on this point, without locking."""
     return remembered_in(Path(directory_of(options.cache_directory, point, works_alone=True)))
 
 
 def remembered_in(directory: Path) -> Remembered:
-    """The same from a cache directory."""
+    """Read the record in a cache directory."""
     try:
         return msgspec.json.decode((directory / NAME).read_bytes(), type=Remembered)
     except (OSError, msgspec.DecodeError):
@@ -57,8 +61,8 @@ def remembered_in(directory: Path) -> Remembered:
 async def compare(
     disk: Disk, options: MountOptions, point: str, addresses: Sequence[str], root: int, cluster: str
 ) -> None:
-    """Note what is mounted. ``cluster``: the one that has answered; empty: none has. Then
-    WRONG_CLUSTER if the files that are here may be those of others."""
+    """Record what is mounted. ``cluster`` is the id of the cluster that responded. If it is empty,
+    raises WRONG_CLUSTER when the cached files may belong to another cluster."""
     before = remembered(options, point)
     if cluster:
         shown = Shown(root, options.mode.name, options.is_mode_asked)
@@ -75,7 +79,7 @@ async def compare(
 
 
 async def note_end(disk: Disk, options: MountOptions, point: str, backlog: Backlog) -> None:
-    """The mount has ended."""
+    """Record that the mount has ended, with its backlog."""
     before = remembered(options, point)
     after = replace(before, kept_changes=backlog.changes, conflicts=backlog.conflicts)
     await _write(disk, before, after)

@@ -1,4 +1,4 @@
-"""Finds the snapshot that ``--snapshot PATH@NAME`` names, also for a limited machine."""
+"""Finds the snapshot that ``--snapshot PATH@NAME`` names, even with limited access."""
 
 import os
 from collections.abc import Sequence
@@ -19,9 +19,9 @@ _NOT_FOUND = frozenset(
 
 
 async def find_snapshot(meta: MetaServers, top: int, text: str) -> Attributes:
-    """The root of the snapshot. ``top``: the highest directory that this machine may use.
+    """The root of the snapshot. ``top`` is the highest directory that this machine may use.
 
-    TideError says what is missing, or that the text names several snapshots.
+    Raises a TideError that says what is missing, or that the text names several snapshots.
     """
     found: dict[SnapshotName, Attributes] = {}
     errors: list[TideError] = []
@@ -70,8 +70,9 @@ async def _directory(meta: MetaServers, top: int, path: str) -> int:
 
 
 async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:
-    """How many of the names lead to ``top``. A limited machine cannot look them up: it knows only
-    the last one, and whether that is the only one. If ``top`` has no name, paths start there."""
+    """How many of the path components lead to ``top``. A machine with limited access cannot look
+    them up: it knows only the last component, and whether that is the only one. If ``top`` has no
+    name, paths start at ``top``."""
     if top == ROOT:
         return 0
     volumes = (await meta.call(ListVolumes())).volumes

@@ -1,9 +1,9 @@
 """The file system of a mount that shows one snapshot.
 
-Nothing in a snapshot changes, so the kernel may cache all of it for ever. But a snapshot can be
-removed, and a later one can get its number, and so its inode numbers. Therefore each answer is
-followed by a check that the root of the snapshot is still the same. That needs no request while the
-root is promised, because the servers recall the promise before they remove the snapshot.
+A snapshot is immutable, so the kernel may cache all of it for ever. But a snapshot can be removed,
+and a later one can get its number, and thus its inode numbers. Each call is therefore followed by a
+check that the root of the snapshot is unchanged. The check needs no request while the root is
+leased, because the servers recall the lease before they remove the snapshot.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ class SnapshotView:
     fail with STALE_HANDLE."""
 
     def __init__(self, vfs: FileSystem, root: Attributes, name: str) -> None:
-        """``root``: of the snapshot. ``name``: PATH@NAME."""
+        """``root`` is the root of the snapshot. ``name`` is PATH@NAME."""
         self._vfs = vfs
         self._root = _for_ever(Known(root, 0, 0))
         self._name = name
         self._is_removed = False
 
     def __getattr__(self, name: str) -> Any:
-        """The operations that return nothing from the snapshot."""
+        """Delegate the operations that return nothing from the snapshot."""
         return getattr(self._vfs, name)
 
     # --- reads
@@ -58,8 +58,8 @@ class SnapshotView:
         return self._parent(parent)
 
     async def _parent(self, directory: int) -> Known:
-        """A driver lists a directory as empty if its parent is STALE_HANDLE. A backup would then
-        succeed without the files."""
+        """Look up ``..``, with DEVICE_ERROR if the snapshot was removed. After STALE_HANDLE a
+        driver would list the directory as empty, and a backup would succeed without the files."""
         try:
             return _for_ever(await settled(self._checked(self._vfs.lookup, directory, b"..")))
         except TideError as error:
@@ -142,7 +142,8 @@ class SnapshotView:
         return then(coming, answered, failed)
 
     def _check(self) -> Awaitable[None] | None:
-        """None: the snapshot is known to exist. What is returned raises if it does not."""
+        """Return None if the snapshot is known to exist, else an awaitable that raises if it does
+        not."""
         now = self._vfs.getattr(self._root.attributes.inode, None)
         if isinstance(now, Known) and self._is_same(now):
             return None
@@ -161,8 +162,9 @@ class SnapshotView:
         self._raise_if_removed()
 
     def _is_same(self, root: Known) -> bool:
-        """The removal of a snapshot raises the change counter of its directory, so each later
-        snapshot has another one. The vfs shows a directory that is gone without links."""
+        """Whether the root is still that of this snapshot. Removing a snapshot raises the change
+        counter of its directory, so every later snapshot has a different one. The vfs reports a
+        deleted directory with no links."""
         return root.attributes.change == self._root.attributes.change and root.attributes.links > 0
 
     def _raise_if_removed(self) -> None:

@@ -3,7 +3,7 @@
 import os
 
 SNAPSHOT_XATTR = b"user.tidefs.snapshot"
-"""Its value is PATH@NAME. It is in no listing."""
+"""Its value is PATH@NAME. listxattr(2) does not show it."""
 
 
 def snapshot_shown(point: str) -> str | None:

@@ -1,12 +1,11 @@
-"""A status file for each mount: which process serves it, and how much it still has to write.
+"""The status file of each mount: which process serves it, and how much is left to write back.
 
-The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs, or in a directory of the
-user's own in the temporary directory. ``tidefs umount`` opens the file first, and reads it until
-the process has ended. The process removes the name at its end, so the open file still has the
-outcome.
+The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs or in a private directory
+under the temporary directory. ``tidefs umount`` opens the file first and reads it until the process
+has exited. The process only unlinks the file on exit, so the open file still has the outcome.
 
-Files are named after the mount's device number. The kernel gives that to the next mount at once,
-while the process of the last one is still ending: both may use the same names for a moment.
+Files are named after the mount's device number. The kernel reuses that number immediately, while
+the previous process is still shutting down, so two mounts may briefly use the same names.
 """
 
 import contextlib
@@ -23,7 +22,7 @@ from ...fs.process.quantities import format_size
 from ..fuse.mountinfo import Mount
 
 STATUS_MAX_BYTES = 4096
-"""Written with one call, and padded with spaces: a reader sees the old status or the new one."""
+"""The status is padded with spaces and written in one call, so readers see it atomically."""
 
 SOCKET = ".sock"
 
@@ -39,16 +38,16 @@ class Status(msgspec.Struct, frozen=True):
     unwritten_bytes: int = 0
     waits_for: str = ""
     ending: bool = False
-    """The process ends the mount as soon as all is written."""
+    """Whether the process will end the mount as soon as everything is written back."""
     outcome: str | None = None
-    """At the end: what was lost, in words; empty: nothing."""
+    """On exit: a description of what was lost; empty if nothing was."""
     kept_changes: int = 0
-    """At the end: changes that only this machine has, and keeps for the next mount."""
+    """On exit: the number of unsent changes that remain in the cache for the next mount."""
     socket: str = ""
-    """The name of the socket for commands. Older releases have none here, and ``.sock`` in place
-    of ``.json``."""
+    """The name of the control socket. Older releases omit it, and use the name of the status file
+    with ``.sock`` in place of ``.json``."""
     conflicts: int = 0
-    """At the end: unresolved conflicts, including ``refused``."""
+    """On exit: the number of unresolved conflicts, including ``refused``."""
     refused: int = 0
 
 
@@ -59,7 +58,7 @@ class StatusFile:
         pid = os.getpid()
         self._path = runtime_directory() / _name_of(mount)
         self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
-        """Where this process answers commands (`client/mount/control.py`)."""
+        """The path of this process's control socket (`client/mount/control.py`)."""
         self._status = Status(pid, began(pid) or 0, mount.point, driver, socket=self.socket.name)
         _remove_socket_of_killed(self._path)
         new = self._path.with_suffix(f".{pid}")
@@ -68,17 +67,17 @@ class StatusFile:
         new.rename(self._path)
 
     def update(self, unwritten_bytes: int, waits_for: str) -> None:
-        """Write the present state."""
+        """Write the current write-back state."""
         self._change(unwritten_bytes=unwritten_bytes, waits_for=waits_for[:1_000])
 
     def set_ending(self) -> None:
-        """The mount is about to be unmounted."""
+        """Record that the mount is about to be unmounted."""
         self._change(ending=True)
 
     def close(
         self, outcome: str, kept_changes: int = 0, conflicts: int = 0, refused: int = 0
     ) -> None:
-        """Write the outcome, and remove the name of the file."""
+        """Write the outcome, and unlink the file."""
         self._change(
             unwritten_bytes=0,
             waits_for="",
@@ -105,7 +104,7 @@ class StatusFile:
 
 
 def socket_of(mount: Mount) -> Path:
-    """Where the process of a mount of this user answers commands."""
+    """The path of the control socket of one of this user's mounts."""
     path = runtime_directory() / _name_of(mount)
     status = status_of(mount)
     return path.with_name(status.socket) if status and status.socket else path.with_suffix(SOCKET)
@@ -120,7 +119,7 @@ def _remove_socket_of_killed(path: Path) -> None:
 
 
 def status_of(mount: Mount) -> Status | None:
-    """The status of a mount whose process runs."""
+    """The status of a mount; None unless its process is running."""
     file = _open(mount)
     if file is None:
         return None
@@ -138,8 +137,8 @@ def _if_running(mount: Mount, file: int) -> Status | None:
 
 
 def _open(mount: Mount) -> int | None:
-    """The opened status file: from the directory of this user, and for root also from those of the
-    mount's owner. Root does not trust these: they may contain anything."""
+    """Open a mount's status file in this user's directory or, for root, also in the directories of
+    the mount's owner. Root does not trust those directories, which may contain anything."""
     directories = [runtime_directory()]
     if os.geteuid() == 0 and mount.owner != 0:
         directories += [Path(f"/run/user/{mount.owner}/tidefs"), _temporary(mount.owner)]
@@ -155,7 +154,7 @@ def _open(mount: Mount) -> int | None:
 
 
 class Watch:
-    """Follows the process that serves a mount until it has ended. Close it."""
+    """Follows the process that serves a mount until it exits. The caller must close the watch."""
 
     def __init__(self, status: Status, file: int, process: int) -> None:
         self.status = status
@@ -164,7 +163,7 @@ class Watch:
         self._file = file
 
     def read(self) -> Status:
-        """The present status, or the last one."""
+        """The current status, or else the last one that was read."""
         self.status = _read(os.pread(self._file, STATUS_MAX_BYTES, 0)) or self.status
         return self.status
 
@@ -200,7 +199,7 @@ def _name_of(mount: Mount) -> str:
 
 
 def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
-    """What the end of a mount waits for, for a person."""
+    """A description of what the shutdown of a mount is waiting for."""
     what = "the session to be closed"
     if unwritten_bytes:
         what = f"{format_size(unwritten_bytes)} to be written"
@@ -208,7 +207,7 @@ def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
 
 
 def began(pid: int) -> int | None:
-    """The start time of a process; None when it is gone (proc(5): stat, field 22)."""
+    """The start time of a process; None if it has exited (proc(5): stat, field 22)."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -218,7 +217,7 @@ def began(pid: int) -> int | None:
 
 
 def runtime_directory() -> Path:
-    """The directory for status files, which is created if need be; only for this user."""
+    """This user's private directory for status files, which is created if necessary."""
     uid = os.geteuid()
     if uid == 0:
         directory = Path("/run/tidefs")
@@ -234,7 +233,7 @@ def runtime_directory() -> Path:
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != uid or found.st_mode & 0o022:
         raise TideError(
             Code.ACCESS_DENIED,
-            f"{directory} must be a folder of user {uid} that nobody else may write to: remove it",
+            f"{directory} must be a directory that only user {uid} may write to: remove it",
         )
     return directory
 

@@ -1,7 +1,7 @@
-"""Ends a mount, and waits until everything that was written there is on the servers.
+"""Unmounts, and waits until everything that was written to the mount is on the servers.
 
-The kernel may have to wait as well: umount2(2) writes back the pages of mappings. So it is called
-in a thread, and the progress is reported meanwhile.
+umount2(2) may block too, since it writes back the pages of mappings. It is therefore called in a
+thread, while the progress is reported.
 """
 
 import os
@@ -21,7 +21,7 @@ UNMOUNTERS = {b"umount", b"umount.tidefs"}
 """Words in the command line of a program that unmounts, such as ``tidefs umount``."""
 
 REPORT_EACH = 8
-"""One poll in so many reports the progress: every two seconds."""
+"""One poll in this many reports the progress: every two seconds."""
 
 Report = Callable[[str], None]
 
@@ -33,15 +33,15 @@ def unmount(
     report: Report | None = None,
     kept: Callable[[status_file.Status], None] | None = None,
 ) -> list[Place]:
-    """Unmount, and wait until the process has written everything to the servers and ended.
+    """Unmount, and wait until the process has written everything to the servers and exited.
 
-    ``report`` is called with what it waits for, when that takes more than a moment. ``kept`` is
-    called with the last status, which counts what the mount has left in its cache. ``lazy``:
-    unmount also if the mount is in use, and do not wait. INVALID when no TideFS is mounted there;
-    DEVICE_ERROR when written data is lost.
+    ``report`` receives a description of any wait that takes more than a moment. ``kept`` receives
+    the last status, which counts what the mount has left in its cache. With ``lazy``, a busy mount
+    is unmounted too, and the call does not wait. Raises INVALID if no TideFS is mounted on
+    ``path``, and DEVICE_ERROR if written data is lost.
 
-    If the same file system is mounted in other places, by mount --bind or in a container, its
-    process continues. Then this does not wait, and returns these places.
+    If the file system is also mounted elsewhere, by mount --bind or in a container, its process
+    continues. The call then returns those locations without waiting.
     """
     point, mount = find(path)
     if mount is None:
@@ -50,7 +50,7 @@ def unmount(
         raise TideError(Code.INVALID, f"{point} is a mount of {mount.type}, not of TideFS")
     watch = status_file.watch(mount)
     if watch is None:
-        detach(point, lazy=lazy)  # its process has ended, or is not known
+        detach(point, lazy=lazy)  # its process has exited, or is unknown
         return []
     try:
         waiting = _Waiting(watch, report or (lambda text: None))
@@ -70,9 +70,9 @@ def unmount(
 
 
 def until_unmounted(mount: Mount) -> bool:
-    """Whether a mount is being unmounted; if so, return when that is done.
+    """Wait for an unmount in progress to finish. Returns whether there was one.
 
-    Its own process may do that, after a signal, or a program such as umount(8).
+    The mount's own process may be unmounting after a signal, or a program such as umount(8).
     """
     watch = status_file.watch(mount)
     if watch is None:
@@ -102,12 +102,12 @@ def _unmounters(point: str) -> list[int]:
             if point in named:
                 found.append(linux.pidfd_open(pid))
         except OSError:
-            continue  # gone, or another user's
+            continue  # the process has exited, or belongs to another user
     return found
 
 
 def _await_end(process: int, timeout_ms: int | None = None) -> bool:
-    """Whether a process has ended, after waiting for at most that time."""
+    """Wait up to ``timeout_ms`` for a process to exit. Returns whether it has."""
     poll = select.poll()
     poll.register(process, select.POLLIN)
     return bool(poll.poll(timeout_ms))
@@ -142,8 +142,8 @@ class _Waiting:
             raise failures[0]
 
     def until_ended(self, device: str, before: set[Place]) -> list[Place]:
-        """Return when the process has ended, or with the places where the file system was mounted
-        ``before`` and still is. (By now another mount may have the same device number.)"""
+        """Wait until the process has exited, or return the locations in ``before`` where the file
+        system is still mounted. (Another mount may have reused the device number.)"""
         while not _await_end(self._watch.process, POLL_MS):
             if others := sorted(before.intersection(places(device))):
                 return others
@@ -168,7 +168,7 @@ def _in_words(status: status_file.Status) -> str:
 
 
 def _judge(point: str, status: status_file.Status) -> None:
-    """DEVICE_ERROR when written data is lost."""
+    """Raise DEVICE_ERROR if the final status shows that written data is lost."""
     if status.outcome is None:
         raise TideError(
             Code.DEVICE_ERROR,

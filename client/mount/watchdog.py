@@ -1,12 +1,12 @@
 """Aborts the FUSE connection of a mount when its client has died.
 
-A thread that sends a notice about a name waits for processes that are busy in the directory, and
-these may wait for a reply of the client. After kill -9 neither would end: the thread cannot die
-while it waits, and the kernel keeps the connection while the thread lives. Then every process that
-accesses the mount hangs, too. So another process waits for the death of the client's main thread,
-of which the kernel notifies it (PR_SET_PDEATHSIG in prctl(2)), and then aborts the connection.
+A thread that sends a notification about a name waits for processes that are busy in the directory,
+and those may be waiting for a reply from the client. After kill -9 this is a deadlock: the thread
+cannot die while it waits, and the kernel keeps the connection while the thread lives. Every process
+that accesses the mount then hangs too. So a separate process waits for the death of the client's
+main thread (PR_SET_PDEATHSIG in prctl(2)), and then aborts the connection.
 
-This file is also the program of that process, so it imports nothing of TideFS.
+This file is also that process's program, so it imports nothing from TideFS.
 """
 
 import ctypes
@@ -26,9 +26,10 @@ UMOUNT_NOFOLLOW = 8
 
 @contextmanager
 def watchdog(point: str, connection: int) -> Iterator[None]:
-    """Meanwhile the mount on ``point`` does not outlive this process. For the main thread.
+    """Within this context, the mount on ``point`` cannot outlive this process. Call it from the
+    main thread.
 
-    ``connection``: the minor number of the mount's device.
+    ``connection`` is the minor number of the mount's device.
     """
     program = [sys.executable, "-I", "-S", __file__, str(os.getpid()), point, str(connection)]
     nothing = subprocess.DEVNULL
@@ -44,12 +45,12 @@ def watchdog(point: str, connection: int) -> Iterator[None]:
 
 
 def abort(point: str, connection: int) -> None:
-    """Abort a connection: all calls on the mount fail from now on. The mount stays."""
+    """Abort a connection, so that all further calls on the mount fail. It stays mounted."""
     try:
         (CONNECTIONS / str(connection) / "abort").write_text("1")
     except OSError:  # fusectl is not mounted, as in some containers
         with suppress(OSError):
-            used = os.open(point, os.O_PATH | os.O_NOFOLLOW)  # while it is in use the mount stays
+            used = os.open(point, os.O_PATH | os.O_NOFOLLOW)  # a busy mount stays mounted
             ctypes.CDLL(None).umount2(os.fsencode(point), MNT_FORCE | UMOUNT_NOFOLLOW)
             os.close(used)
 
@@ -64,7 +65,7 @@ def _watch(client: int, point: str, connection: int) -> None:
 
 
 def _is_dead(client: int) -> bool:
-    """Whether the client, or its main thread, died before the kernel could notify."""
+    """Whether the client, or its main thread, died before the kernel could send the signal."""
     try:
         return Path(f"/proc/{client}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
     except OSError:
@@ -72,7 +73,7 @@ def _is_dead(client: int) -> bool:
 
 
 def _points(connection: int) -> Iterator[str]:
-    """Where it is mounted (proc_pid_mountinfo(5))."""
+    """The mount points of a connection (proc_pid_mountinfo(5))."""
     for line in Path("/proc/self/mountinfo").read_bytes().removesuffix(b"\n").split(b"\n"):
         fields = line.split(b" ")
         if fields[2] == b"0:%d" % connection:

@@ -1,13 +1,12 @@
-"""The client of the chunkservers: reads with failover, writes through the chain, syncs of all
-replicas.
+"""The chunkserver client: reads with failover, chained writes, and syncs of all replicas.
 
 A failed write or sync is reported to the metaserver, so that its next grant excludes the failed
-servers, and ends with REPLICA_FAILED: the caller gets the layout anew and tries again.
+servers, and raises REPLICA_FAILED. The caller then fetches a new layout and retries.
 
-A write whose connection broke is sent once more, with the same id, on a new connection. The primary
-recognises the id if it got the first one. If it was restarted meanwhile, it knows neither the id
-nor the writes before it, and refuses. So nothing is written twice, and a broken connection to a
-running server does not cost a replica.
+A write whose connection broke is resent once, with the same id, on a new connection. The primary
+recognises the id if it received the first attempt. If it has restarted meanwhile, it knows neither
+the id nor the preceding writes, and refuses. So nothing is written twice, and a broken connection
+to a running server does not cost a replica.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ R = TypeVar("R", bound=Message)
 BUSY_TRIES = 20
 CAPABILITIES_MAX = 100_000
 SUSPECT_NS = 5_000_000_000
-"""For so long after a server was slow or unreachable, others are asked first."""
+"""For this long after a server was slow or unreachable, other replicas are tried first."""
 
 UNREACHABLE = frozenset({Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY})
 
@@ -88,8 +87,9 @@ class ChunkClient:
         paces: bool = False,
         meter: TransferMeter | None = None,
     ) -> None:
-        """``paces``: transfers with other machines follow the rate of the link (`pace.py`). That
-        splits writes, so it is for clients whose writes others see only after a Commit."""
+        """With ``paces``, transfers to and from other machines follow the rate of the link
+        (`pace.py`). Pacing splits writes, so it suits only clients whose writes become visible to
+        others after a Commit."""
         self._paces = paces
         self._meter = meter or TransferMeter(ports.clock, metaservers.counters)
         self._uplinks: dict[int, Pace] = {}
@@ -101,7 +101,7 @@ class ChunkClient:
         self._sequence = 0
         self._suspect_until_ns: dict[int, int] = {}
         self._capabilities: dict[tuple[int, bool], bytes] = {}
-        """By chunk, and whether it may be written."""
+        """The capabilities, by chunk handle and by whether they permit writing."""
         self._local = LocalChunks(ports.disk)
         self._serials = Serials()
 
@@ -111,7 +111,7 @@ class ChunkClient:
         return sum(pace.delivered_bytes for pace in self._uplinks.values())
 
     def _pace(self, links: dict[int, Pace], replicas: Sequence[ServerPlace]) -> Pace | None:
-        """The pace of the link to the first of the replicas; None: that link is not paced."""
+        """The pacer for the link to the first replica; None if that link is not paced."""
         if not self._paces or not replicas or replicas[0].host == self._host:
             return None
         server = replicas[0].server
@@ -120,7 +120,8 @@ class ChunkClient:
         return links[server]
 
     def learn(self, layout: Layout, *, write: bool) -> None:
-        """Keep the capabilities in a layout. Those that are forgotten come with the next one."""
+        """Store the capabilities of a layout. Evicted capabilities come back with the next
+        layout."""
         if len(self._capabilities) > CAPABILITIES_MAX:
             self._capabilities.clear()
         for place, capability in zip(layout.chunks, layout.capabilities, strict=False):
@@ -135,13 +136,13 @@ class ChunkClient:
         await self._local.close_deleted_forever()
 
     def close(self) -> None:
-        """Close the files that are open."""
+        """Close the local chunk files."""
         self._local.close()
 
     # --- reading -------------------------------------------------------------------------
 
     async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
-        """Exactly ``length`` bytes; zeros behind the end of the chunk."""
+        """Read exactly ``length`` bytes, with zeros past the end of the chunk."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
         pace = self._pace(self._downlinks, self._in_order(place))
         if pace is None:
@@ -188,8 +189,8 @@ class ChunkClient:
     def start_read(
         self, place: ChunkPlace, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
-        """The same without a task, from this machine's disk or from the first replica; None when it
-        is not connected."""
+        """Read without a task, from the local disk or the first replica. Returns None if that
+        replica is not connected."""
         began_ns = self._meter.begin()
         here = self._local.read(place.handle, version, offset, length)
         if here is not None:
@@ -231,8 +232,8 @@ class ChunkClient:
         peer.post(request, timeout_ms=CALL_TIMEOUT_MS, done=located)
 
     def _in_order(self, place: ChunkPlace) -> list[ServerPlace]:
-        """Replicas on this machine first. The others are rotated by chunk, and suspects come
-        last."""
+        """The replicas in the order to try them: local first, the others rotated by chunk, and
+        suspect servers last."""
         now_ns = self._ports.clock.monotonic_ns()
         turn = place.handle % len(place.replicas) if place.replicas else 0
         turned = [*place.replicas[turn:], *place.replicas[:turn]]
@@ -266,8 +267,7 @@ class ChunkClient:
         sync: bool = False,
         also: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """All replicas have the bytes: in their page caches or, with ``sync``, on stable
-        storage."""
+        """Write to the page caches of all replicas or, with ``sync``, to their stable storage."""
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         pace = self._pace(self._uplinks, place.replicas)
@@ -355,7 +355,7 @@ class ChunkClient:
         mutation: Mutation,
         done: Callable[[Rest | None], None],
     ) -> None:
-        """See `direct_write.py`. It counts as one round trip."""
+        """Write to all replicas directly (`direct_write.py`). This counts as one round trip."""
 
         def landed(failures: Failures) -> None:
             self._local.changing(place.handle)
@@ -385,7 +385,7 @@ class ChunkClient:
         mutation: Mutation,
         failures: Failures,
     ) -> None:
-        """These replicas have not taken the write at the first attempt."""
+        """Finish a direct write on the replicas that did not accept the first attempt."""
         failed: dict[int, TideError] = {}
         try:
             for replica, failure in failures:
@@ -417,7 +417,7 @@ class ChunkClient:
         also: Sequence[tuple[int, int]],
         serial: int,
     ) -> tuple[WriteChunk, Mutation]:
-        """``serial`` 0: the write is for the primary."""
+        """Build a write request. With ``serial`` 0, the write is for the primary."""
         request = WriteChunk(
             place.handle,
             place.version,
@@ -442,7 +442,7 @@ class ChunkClient:
         mutation: Mutation,
         failure: TideError | None,
     ) -> None:
-        """``failure``: of the first attempt, if there was one."""
+        """Write through the primary. ``failure`` is the error of the first attempt, if any."""
         try:
             await self._exchange(
                 *(place.replicas[0], request, buffers, mutation),
@@ -459,7 +459,7 @@ class ChunkClient:
     def _refuse_if_final(self, place: ChunkPlace, error: TideError) -> None:
         """Raise an error that no other server would avoid."""
         if error.code is Code.NO_SPACE:
-            # Other servers may have room, if the chunk can be elsewhere.
+            # Other servers may have space, if the chunk can be placed elsewhere.
             if len(place.replicas) == 1 and not place.fresh:
                 raise error
         elif error.code is Code.NO_CAPABILITY:
@@ -470,7 +470,7 @@ class ChunkClient:
             raise error
 
     async def sync(self, place: ChunkPlace, since: int) -> None:
-        """All that was written is on stable storage on every replica."""
+        """Put all data written to a chunk on stable storage on every replica."""
         request = SyncChunk(place.handle, place.version, since, self._capability(place.handle))
         failures: dict[int, TideError] = {}
 
@@ -495,8 +495,8 @@ class ChunkClient:
             await self._report(place, "sync", failures)
 
     async def clone(self, place: ChunkPlace, source: ChunkPlace, length: int) -> None:
-        """All replicas of ``place`` have the same copy, on stable storage; LAYOUT_CHANGED when the
-        source was written meanwhile. No request is sent twice: a late repetition would overwrite
+        """Copy a chunk to stable storage on all replicas of ``place``. Raises LAYOUT_CHANGED if the
+        source was written meanwhile. No request is resent, since a late duplicate would overwrite
         later writes."""
         request = CloneChunk(
             place.handle,
@@ -519,7 +519,7 @@ class ChunkClient:
         seed: int,
         digest: bytes,
     ) -> None:
-        """As ``clone``, from parts of several chunks."""
+        """Build a fresh chunk from parts of several chunks, with the guarantees of ``clone``."""
         named = [
             ChunkSource(one.handle, one.version, one.replicas, self._capability(one.handle))
             for one in sources
@@ -529,7 +529,7 @@ class ChunkClient:
         await self._make(place, request)
 
     async def _make(self, place: ChunkPlace, request: Request[R]) -> list[R]:
-        """Send a request that makes a chunk to each replica, once."""
+        """Send a request that creates a chunk to each replica, once."""
         if not place.replicas:
             raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
         self._local.changing(place.handle)
@@ -567,7 +567,7 @@ class ChunkClient:
     async def _ask_any(
         self, place: ChunkPlace, request: Request[R], hedge_ms: int
     ) -> tuple[R, memoryview]:
-        """The reply of the first replica that has one."""
+        """The reply of the first replica that responds successfully."""
 
         async def ask(replica: ServerPlace) -> tuple[R, memoryview]:
             return await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
@@ -603,9 +603,9 @@ class ChunkClient:
         broken_max: int = 1,
         failure: TideError | None = None,
     ) -> tuple[R, memoryview]:
-        """The reply and its payload. Sent again when the connection broke, and while the server is
-        BUSY, up to a limit: then the caller may try other replicas. ``failure``: of the first
-        attempt, if there was one."""
+        """Send a request, and return the reply and its payload. The request is resent after a
+        broken connection and while the server is BUSY, up to a limit, after which the caller may
+        try other replicas. ``failure`` is the error of the first attempt, if any."""
         backoff = Backoff(self._ports.randomness, max_ms=BACKOFF_MAX_MS)
         broken = busy = 0
         while True:
@@ -641,7 +641,7 @@ def _cut(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:
 
 
 def _exactly(length: int, data: memoryview) -> list[Buffer]:
-    """The data, with zeros up to that length: the chunk ends before."""
+    """Pad the data with zeros to ``length``, for a chunk that ends earlier."""
     if len(data) > length:
         raise TideError(Code.MALFORMED, f"{len(data)} bytes in reply to a read of {length}")
     missing = length - len(data)

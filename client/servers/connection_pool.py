@@ -1,4 +1,4 @@
-"""Connections to chunkservers: one to each, made when it is first needed."""
+"""Connections to chunkservers: one to each, opened when it is first needed."""
 
 import logging
 from collections.abc import Sequence
@@ -40,7 +40,7 @@ class Connections:
 
     @property
     def trouble(self) -> str:
-        """The servers that could not be reached when last needed, for a person."""
+        """A description of the servers that were unreachable when last needed."""
         return "; ".join(error.detail for error in self._troubles.values())
 
     @property
@@ -54,8 +54,8 @@ class Connections:
         return None if peer is None or peer.closed else peer
 
     def all_now(self, places: Sequence[ServerPlace]) -> list[Peer] | None:
-        """The connections, if all are open. Otherwise the first missing one is opened for the next
-        time, unless that has failed before."""
+        """The connections, if all are open. Otherwise returns None and starts to open the first
+        missing one for next time, unless that has failed before."""
         peers = []
         for place in places:
             peer = self.now(place)
@@ -67,7 +67,8 @@ class Connections:
         return peers
 
     async def to(self, place: ServerPlace) -> Peer:
-        """An open connection; DISCONNECTED says why each address of the server failed."""
+        """An open connection. Raises DISCONNECTED with the failure of each of the server's
+        addresses."""
         peer = self.now(place)
         if peer is not None:
             return peer
@@ -79,13 +80,13 @@ class Connections:
         return attempt.outcome
 
     def close(self) -> None:
-        """Close them all."""
+        """Close all connections."""
         for peer in self._peers.values():
-            peer.close("the client ends")
+            peer.close("the client is shutting down")
         self._peers.clear()
 
     def _attempt(self, place: ServerPlace) -> _Attempt:
-        """The present attempt to connect, or a new one."""
+        """The current attempt to connect, or a new one."""
         attempt = self._attempts.get(place.server)
         if attempt is None:
             attempt = self._attempts[place.server] = _Attempt()
@@ -93,7 +94,7 @@ class Connections:
         return attempt
 
     async def _try(self, place: ServerPlace, attempt: _Attempt) -> None:
-        attempt.outcome = TideError(Code.DISCONNECTED, "the client ends")
+        attempt.outcome = TideError(Code.DISCONNECTED, "the client is shutting down")
         name = f"chunkserver {server_name(ServerId(place.server))}"
         try:
             attempt.outcome = self._peers[place.server] = await reach_chunkserver(

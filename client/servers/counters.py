@@ -1,4 +1,4 @@
-"""Counters of one mount, for people and for tests."""
+"""The counters of one mount, for users and tests."""
 
 from collections import Counter
 from typing import Any
@@ -8,8 +8,8 @@ from ...fs.metrics.latencies import Latencies
 
 
 class Timings:
-    """What only a mount with a metrics endpoint measures. ``waits``: the kernel's requests that
-    had to wait. ``transfers`` and the bytes: operations on chunks."""
+    """The measurements that only a mount with a metrics endpoint takes. ``waits`` covers the
+    kernel's requests that had to wait; ``transfers`` and the byte counts cover chunk operations."""
 
     def __init__(self) -> None:
         self.waits = Latencies()
@@ -19,12 +19,12 @@ class Timings:
 
 
 class Counters:
-    """They only go up.
+    """The monotonic counters of one mount.
 
-    ``operations``: requests of the kernel, by its name for them. ``waited``: those that could not
-    be answered from memory. ``round_trips``: requests to servers, by the name of the message; each
-    attempt counts. ``recalls``: inodes whose promise was recalled. ``delta_saved_bytes``: bytes
-    of whole files that an upload or a fetch took from a basis instead of the network.
+    ``operations``: the kernel's requests, by FUSE name. ``waited``: the requests that could not be
+    answered from memory. ``round_trips``: requests to servers, by message name; each attempt
+    counts. ``recalls``: inodes whose lease was recalled. ``delta_saved_bytes``: bytes of whole
+    files that an upload or a fetch took from a basis instead of the network.
     """
 
     def __init__(self) -> None:
@@ -36,11 +36,11 @@ class Counters:
         self.delta_saved_bytes = {"upload": 0, "fetch": 0}
 
     def asks(self, request: Request[Any]) -> None:
-        """A request is sent."""
+        """Count a request that is being sent."""
         self.round_trips[type(request).__name__] += 1
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON."""
+        """The counters in a form suitable for JSON."""
         return {
             "operations": dict(self.operations),
             "waited": dict(self.waited),

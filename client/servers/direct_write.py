@@ -1,14 +1,14 @@
 """Small synced writes that go from the client to all replicas at once. Pure.
 
-Usually the primary numbers a write and passes it on. But the only writer of a chunk knows the next
-serial number as well as the primary does. So it sends the write with that number to each replica
-itself, and does not wait for two servers one after the other. The single writer of a ledger does
-the same in "The BookKeeper protocol" (Apache BookKeeper's documentation, "Ledgers").
+Usually the primary numbers a write and forwards it. But the only writer of a chunk knows the next
+serial number as well as the primary does. It therefore sends the numbered write to each replica
+itself, instead of waiting for two servers in sequence. The single writer of a ledger does the same
+in "The BookKeeper protocol" (Apache BookKeeper's documentation, "Ledgers").
 
-The number is a guess, and safety does not depend on it. A replica takes only the number that comes
-next, and a write is done only when all have taken it: so all have the writes that are done in one
-order. If another client has written meanwhile, all refuse, and the write goes to the primary. If
-only some refuse, they are treated like replicas that have failed.
+The number is a guess, and safety does not depend on it. A replica accepts only the next number, and
+a write is complete only when all replicas have accepted it, so all have the completed writes in the
+same order. If another client has written meanwhile, all replicas refuse, and the write goes to the
+primary. If only some refuse, they are treated as failed.
 """
 
 from collections.abc import Callable
@@ -27,15 +27,17 @@ class Serials:
 
     def __init__(self) -> None:
         self._last: dict[int, tuple[int, int, bool]] = {}
-        """By chunk: its version, the number, and whether the write before it was ours, too."""
+        """By chunk: its version, the serial number, and whether this client also made the write
+        before."""
 
     def next(self, place: ChunkPlace) -> int:
-        """The number of the next write. 0: it is not known, or others seem to write there, too."""
+        """The serial number of the next write; 0 if it is unknown or other clients seem to write
+        too."""
         version, serial, is_alone = self._last.get(place.handle, _NONE)
         return serial + 1 if is_alone and version == place.version else 0
 
     def written(self, place: ChunkPlace, serial: int) -> None:
-        """All replicas have taken a write with this number."""
+        """Record that all replicas have accepted a write with this serial number."""
         version, before, _ = self._last.pop(place.handle, _NONE)
         is_alone = version == place.version and serial == before + 1
         self._last[place.handle] = place.version, serial, is_alone
@@ -43,7 +45,7 @@ class Serials:
             del self._last[next(iter(self._last))]
 
     def forget(self, handle: int) -> None:
-        """A write has failed, or one is sent whose number is not noted."""
+        """Drop a chunk's serial number, after a failed write or before an untracked one."""
         self._last.pop(handle, None)
 
 
@@ -61,7 +63,7 @@ class Replies:
         self._failures: Failures = []
 
     def take(self, replica: ServerPlace, outcome: Written | TideError, _: memoryview) -> None:
-        """One of them has answered."""
+        """Record the reply of one replica."""
         if isinstance(outcome, TideError):
             self._failures.append((replica, outcome))
         self._left -= 1

@@ -1,9 +1,9 @@
-"""Futures that are resolved in the same pass over a connection that reads the reply.
+"""Futures that are resolved by the code that reads the reply from the connection.
 
-To wake a task for a reply costs more than to understand most replies: the task must have been
-started, is woken a turn of the scheduler later, and ends. So a request that needs no other behind
-it returns a ``Future``: a list of steps for the reply, which run where the reply is read. It can be
-awaited as well. And replies are understood in the order in which the server sent them.
+Waking a task for a reply costs more than handling most replies: the task must be started, is woken
+one scheduler round later, and must finish. So a request that needs no follow-up request returns a
+``Future``: a list of steps that run where the reply is read. A future can also be awaited. Replies
+are handled in the order in which the server sent them.
 """
 
 from collections.abc import Awaitable, Callable, Generator
@@ -18,24 +18,22 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 Failed = Callable[[TideError], object]
-"""Called with an error, which is then passed on; unless it raises another one, or returns a result
-in its place."""
+"""An error handler. The error propagates unless the handler raises another or returns a result."""
 Listener = Callable[[Any], None]
 """Called with the result, an exception, or an awaitable if the result takes longer."""
 
 
 def _nothing() -> None:
-    """It is resolved, or its cancellation concerns nobody."""
+    """A no-op, for a future that is resolved or whose cancellation needs no action."""
 
 
 class Future(Generic[T]):
-    """A result that is not there yet. It has one listener: a callback, or the task that awaits
-    it."""
+    """A pending result. It has one listener: a callback, or the task that awaits it."""
 
     __slots__ = ("_at_end", "_cancelled", "_listener", "_outcome", "_resolved", "_steps")
 
     def __init__(self, cancelled: Callable[[], None] = _nothing) -> None:
-        """``cancelled`` is called when nobody waits for the result any more."""
+        """``cancelled`` is called when the listener stops waiting for the result."""
         self._cancelled = cancelled
         self._steps: list[tuple[Callable[[Any], Any], Failed | None]] = []
         self._listener: Listener | None = None
@@ -56,8 +54,8 @@ class Future(Generic[T]):
             listener(result)
 
     def _end(self) -> None:
-        """Drop all references that may lead back to this: cycles would need the garbage
-        collector."""
+        """Drop all references that may lead back to this future, since cycles would need the
+        garbage collector."""
         self._listener = None
         self._cancelled = _nothing
         self._steps.clear()
@@ -68,7 +66,7 @@ class Future(Generic[T]):
     def add_step(
         self, change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None
     ) -> "Future[U]":
-        """Change the result, or handle an error, when it comes."""
+        """Add a step that transforms the result or handles an error."""
         if self._resolved:
             self._outcome = _step(self._outcome, change, failed)
         else:
@@ -76,8 +74,7 @@ class Future(Generic[T]):
         return self  # type: ignore[return-value]  # to cast is a call
 
     def add_finally(self, call: Callable[[], None]) -> None:
-        """Call this after the steps, or when it is cancelled; in the order in which they are
-        added."""
+        """Add a callback that runs after the steps or on cancellation. Callbacks run in order."""
         if self._resolved:
             call()
         elif self._at_end is _nothing:
@@ -92,14 +89,14 @@ class Future(Generic[T]):
             self._at_end = both
 
     def on_resolved(self, listener: Listener) -> None:
-        """Call this with the outcome; at once, if it is resolved."""
+        """Call ``listener`` with the outcome; immediately if the future is resolved."""
         if self._resolved:
             listener(self._outcome)
         else:
             self._listener = listener
 
     def cancel(self) -> None:
-        """Nobody waits for it any more: the listener is not called."""
+        """Stop waiting for the result. The listener is not called."""
         cancelled = self._cancelled
         self._end()
         cancelled()
@@ -111,7 +108,7 @@ class Future(Generic[T]):
             yield from _parked(self._aborted).__await__()
         outcome = self._outcome
         if isinstance(outcome, Exception):
-            self._outcome = None  # its traceback refers to this: another cycle
+            self._outcome = None  # the traceback refers to this future, which would be a cycle
             try:
                 raise outcome
             finally:
@@ -168,7 +165,7 @@ def then(
     change: Callable[[T], MaybeAwaitable[U]],
     failed: Failed | None = None,
 ) -> MaybeAwaitable[U]:
-    """``change`` of the result, as soon as it is there; a TideError goes through ``failed``."""
+    """Apply ``change`` to the result as soon as it is available; pass a TideError to ``failed``."""
     if type(coming) is Future:
         return coming.add_step(change, failed)
     if hasattr(coming, "__await__"):
@@ -190,7 +187,7 @@ async def _later(
 
 
 def finally_(coming: Awaitable[T], call: Callable[[], None]) -> Awaitable[T]:
-    """``call`` when the result is there, or when nobody waits for it any more."""
+    """Run ``call`` when the result is available or the wait is cancelled."""
     if isinstance(coming, Future):
         coming.add_finally(call)
         return coming
@@ -205,7 +202,7 @@ async def _finally(coming: Awaitable[T], call: Callable[[], None]) -> T:
 
 
 async def settled(answer: MaybeAwaitable[T]) -> T:
-    """The result, awaited if need be."""
+    """The result, awaited if necessary."""
     if hasattr(answer, "__await__"):
         return await cast("Awaitable[T]", answer)
     return answer

@@ -1,8 +1,8 @@
-"""Requests in flight that need no task: most are answered at the first attempt.
+"""Sends metaserver requests without a task, since most succeed at the first attempt.
 
-Such a request is sent at once on the present link, and completed in the pass over the connection
-that reads its reply. One that has to wait, or to be sent again, continues as a task, by the same
-rules as any other request (`metaserver.py`).
+Such a request is sent immediately on the current link, and completed by the code that reads its
+reply. A request that has to wait or be resent continues as a task, under the same rules as any
+other request (`metaserver.py`).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,7 +21,7 @@ from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable
 
 Select = Callable[[Any, memoryview], Any]
-"""The result, from a reply and its payload."""
+"""Extracts the result from a reply and its payload."""
 
 
 class Failure(NamedTuple):
@@ -41,7 +41,7 @@ class Repeater(Protocol):
         change: PendingChange | None,
         failure: Failure,
     ) -> tuple[Any, memoryview]:
-        """The final reply. The slot of the change is free then."""
+        """Retry until there is a final reply, and free the slot of the change."""
         ...
 
     async def keep_open(self, since: int, inode: int) -> None:
@@ -52,11 +52,11 @@ class Repeater(Protocol):
 
     @property
     def recalls(self) -> int:
-        """Counts what may have ended promises: recalls, and new connections."""
+        """A count of the events that may have ended leases: recalls and new connections."""
         ...
 
     def release_unused(self, inode: int) -> None:
-        """It was opened for a caller that has given up."""
+        """Release an inode that was opened for a cancelled caller."""
         ...
 
 
@@ -87,15 +87,15 @@ class _Flight:
         self.select = select
         self.result = result
         self.recalls = recalls
-        """How many there were when it was sent."""
+        """The recall count when the request was sent."""
         self.cancelled = False
         self.scope: trio.CancelScope | None = None
-        """Of the task that continues it."""
+        """The cancel scope of the task that continues the request."""
 
 
 class InflightRequests:
-    """Those of one client. Tasks that continue them live in ``nursery``; nothing is sent while that
-    is not set."""
+    """The task-less requests of one client. Tasks that continue them run in ``nursery``; nothing is
+    sent while that is unset."""
 
     def __init__(
         self, links: LinkKeeper, opens: OpenInodes, slots: SlotTable, repeater: Repeater
@@ -109,7 +109,7 @@ class InflightRequests:
     def send(
         self, request: Request[Any], select: Select, payload: Sequence[Buffer] = ()
     ) -> Future[Any] | None:
-        """Send a request now; None when something has to be waited for first."""
+        """Send a request immediately. Returns None if it would first have to wait."""
         link = self._links.now
         if link is None or self.nursery is None:
             return None
@@ -136,7 +136,7 @@ class InflightRequests:
     def _completed(
         self, flight: _Flight, outcome: Message | TideError, payload: memoryview
     ) -> None:
-        """Called in the pass over the connection that reads the reply."""
+        """Handle a reply. Called by the code that reads the connection."""
         since = flight.since
         if isinstance(outcome, TideError):
             if outcome.code in REPEATED:
@@ -173,7 +173,7 @@ class InflightRequests:
         try:
             with flight.scope:
                 outcome = await coming
-        except Exception as error:  # a bug, too, is for the caller: it must not end the client
+        except Exception as error:  # even a bug goes to the caller: it must not end the client
             outcome = error
         finally:
             if flight.since is not None:
@@ -200,7 +200,8 @@ class InflightRequests:
         return self._late_result(flight, reply, payload)
 
     def _late_result(self, flight: _Flight, reply: Message, payload: memoryview) -> Any:
-        """The result where it is not taken from the reply as that is read."""
+        """The result of a reply that is handled late, without any lease that may have been
+        recalled."""
         if flight.recalls != self._repeater.recalls:
             reply = without_lease(reply)
         return flight.select(reply, payload)
@@ -213,7 +214,7 @@ class InflightRequests:
                 self._repeater.release_unused(inode)
 
     def _cancelled(self, flight: _Flight) -> None:
-        """The caller has given up. A change that was sent is completed all the same."""
+        """Handle the caller's cancellation. A change that was already sent still completes."""
         flight.cancelled = True
         if flight.change is not None:
             self._slots.abandon(flight.change)

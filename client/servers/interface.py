@@ -1,8 +1,8 @@
-"""The servers as the vfs uses them, with retries and failover inside.
+"""The interfaces through which the vfs uses the servers, with retries and failover hidden.
 
-Two Protocols. `metaserver.py` and `chunkserver.py` implement them over RPC; tests and the simulator
-have their own. A call ends with a reply or a *final* TideError: a hard mount waits for the servers
-as long as it takes, a soft one ends with TIMED_OUT.
+`metaserver.py` and `chunkserver.py` implement the two protocols over RPC; tests and the simulator
+have their own implementations. A call ends with a reply or a *final* TideError: a hard mount waits
+for the servers indefinitely, and a soft mount fails with TIMED_OUT.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,183 +21,189 @@ R = TypeVar("R", bound=Message)
 
 
 class SessionEvents(Protocol):
-    """What happens to the session. None of these waits."""
+    """Callbacks for session events. None of them waits."""
 
     def linked(self) -> None:
-        """There is a new connection: notices may have been missed."""
+        """Called for each new connection. Notifications may have been missed."""
         ...
 
     def expired(self, session: int) -> None:
-        """That session has expired, with all its locks. There will be another one."""
+        """Called when a session has expired, with all its locks. A new session will follow."""
         ...
 
     def granted(self, notice: LocksGranted) -> None:
-        """Locks that were waited for are granted."""
+        """Called when locks that were waited for are granted."""
         ...
 
     def claims(self) -> list[int]:
-        """Called before ``linked``: the inodes whose exclusive promises the session must keep on
-        the new connection."""
+        """Return the inodes whose write leases the session must reclaim on the new connection.
+        Called before ``linked``."""
         ...
 
     def downgraded(self) -> list[int]:
-        """Exclusive promises become shared ones; the inodes of those that are in use, and stay."""
+        """Downgrade write leases to shared leases. Returns the inodes whose write leases are in use
+        and are retained."""
         ...
 
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """The promises of these inodes end. The recall is answered when what is returned was
-        awaited."""
+        """Called when the leases of these inodes are recalled. The recall is answered once the
+        returned awaitable, if any, completes."""
         ...
 
 
 class HeldLocks(Protocol):
-    """The locks of a mount's applications, which keep them while the mount works without servers,
-    and afterwards. None of these waits."""
+    """The locks of a mount's applications, which are retained while the mount is offline and
+    afterwards. None of these methods waits."""
 
     def held(self) -> list[SetLock]:
-        """Requests that would get all of them again."""
+        """The requests that would reacquire all held locks."""
         ...
 
     def wanted(self) -> list[SetLock]:
-        """The requests that are not answered yet, or that wait for others."""
+        """The lock requests that are unanswered, or that wait for other holders."""
         ...
 
     def moved(self, session: int, answers: Sequence[tuple[SetLock, LockAnswer | None]]) -> None:
-        """From now on the locks are held in this session, and it is asked for those that are
-        wanted. ``answers``: what the servers say about locks that are held; None: another client
-        has a lock that conflicts with it."""
+        """Move the held locks to this session, and request the wanted locks in it. ``answers`` has
+        the servers' reply for each held lock; None means that another client holds a conflicting
+        lock."""
         ...
 
 
 class UnsentChanges(Protocol):
-    """Changes that were made here and not yet sent to the servers."""
+    """Local changes that have not yet been sent to the servers."""
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the changes must be sent before this request."""
         ...
 
     async def flush(self) -> None:
-        """Return when the servers have them."""
+        """Wait until the servers have the changes."""
         ...
 
 
 class MetaServers(Protocol):
-    """The metaservers: they appear as one server, with retries and failover inside.
+    """The metaservers, presented as one server with retries and failover hidden.
 
-    A ``Change`` gets its session, slot and sequence here, so it is executed exactly once. If the
-    session expires while a change is in flight, its outcome is unknown: the call ends with
-    SESSION_EXPIRED, ``session`` is a new one, and the caller decides whether to repeat it.
+    A ``Change`` is given its session, slot and sequence number here, so it is executed exactly
+    once. If the session expires while a change is in flight, the change is in doubt: the call
+    raises SESSION_EXPIRED, ``session`` is a new one, and the caller decides whether to retry.
 
-    Which inodes are open, and which chunks are reserved, is noted for ResumeSession; the methods
-    for that do not wait.
+    Open inodes and reserved chunks are tracked for ResumeSession; the methods for that do not wait.
     """
 
     counters: Counters
-    """Of all requests of this mount."""
+    """The counters for all requests of this mount."""
 
     @property
     def session(self) -> int:
-        """The session's id. It changes when a session has expired: then its reservations are void,
-        and files that it had open may be deleted."""
+        """The session id. It changes when a session expires; that session's reservations are then
+        void, and files that it had open may be deleted."""
         ...
 
     @property
     def lease_until_ns(self) -> int:
-        """Until then, by the monotonic clock, the session cannot have expired."""
+        """The monotonic time until which the session cannot have expired."""
         ...
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
-        """From now on report to ``events``, and to nobody else. Who was reported to before."""
+        """Make ``events`` the only listener. Returns the previous listener."""
         ...
 
     @property
     def is_linked(self) -> bool:
-        """Whether the leader is connected, so that it can recall promises at once."""
+        """Whether the leader is connected, so that it can recall leases immediately."""
         ...
 
     def go_first(self, unsent: UnsentChanges) -> None:
-        """Send these changes before each request that they ``precede``."""
+        """Register changes that must be sent before each request that they precede."""
         ...
 
     async def settled(self) -> None:
-        """Return when all changes are answered whose callers were cancelled before this: what is
-        sent now comes after them."""
+        """Wait for the replies to all changes whose callers were already cancelled, so that later
+        requests are ordered after them."""
         ...
 
     async def renew(self, session: int) -> None:
-        """Return when that session is known to live, with a new lease; SESSION_EXPIRED."""
+        """Renew the session lease of this session. Raises SESSION_EXPIRED."""
         ...
 
     async def call(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> R:
-        """The reply to ``request``, or a final TideError. Buffers of ``payload`` must not change
-        before this returns.
+        """Send a request and return its reply, or raise a final TideError. The buffers of
+        ``payload`` must not change before this returns.
 
-        ``session``: in that session or not at all. What was decided under its locks must not be
-        done in a later one; SESSION_EXPIRED also when nothing was sent. Requests about locks have
-        no timeout on a soft mount."""
+        With ``session``, the request is sent only in that session, since a decision made under its
+        locks must not be applied in a later one. SESSION_EXPIRED is then raised even if nothing was
+        sent. Lock requests have no timeout on a soft mount.
+        """
         ...
 
     async def exchange(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
-        """As ``call``, with the reply's payload."""
+        """Like ``call``, but also returns the reply's payload."""
         ...
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
-        """As ``call``. If possible the request is sent before this returns: then the result is a
+        """Like ``call``, but sends the request before returning if possible. The result is then a
         ``Future``, which needs no task."""
         ...
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
-        """As ``start``, with the reply's payload."""
+        """Like ``start``, but the result includes the reply's payload."""
         ...
 
     def opened(self, inode: int, *, known: bool = True) -> None:
-        """Count one opening of ``inode``. ``known``: by an Open or Create that was answered."""
+        """Count one open of ``inode``. ``known``: the servers have answered an Open or Create for
+        it."""
         ...
 
     def released(self, inode: int, *, known: bool = True) -> None:
-        """One opening ended. After the last one a Release is sent, batched, in the background, if
-        the servers may know that the inode was open."""
+        """Count one close of ``inode``. After the last, a batched Release is sent in the background
+        if the servers may know that the inode was open."""
         ...
 
     def reserved(self, inode: int, index: int, handle: int) -> None:
-        """GetLayout has reserved a fresh chunk, which will be committed later."""
+        """Record that GetLayout has reserved a fresh chunk, which will be committed later."""
         ...
 
     def committed(self, inode: int, index: int, handle: int) -> None:
-        """That chunk was committed or given up, and is not reserved any more."""
+        """Record that a reserved chunk was committed or abandoned."""
         ...
 
 
 Rest = Callable[[], Awaitable[None]]
-"""Does the rest of an operation that has begun without a task."""
+"""Completes an operation that was started without a task."""
 
 
 class ChunkServers(Protocol):
-    """The chunkservers: bytes of one chunk at a time. Offsets are within the chunk.
+    """The chunkservers, accessed one chunk at a time. Offsets are relative to the chunk.
 
-    After an error of placement (STALE_VERSION, NO_CHUNK, REPLICA_FAILED, BAD_CHECKSUM,
-    OUT_OF_ORDER, UNAVAILABLE) the caller gets the layout anew and tries again. Others are final.
+    After a placement error (STALE_VERSION, NO_CHUNK, REPLICA_FAILED, BAD_CHECKSUM, OUT_OF_ORDER,
+    UNAVAILABLE) the caller fetches a new layout and retries. Other errors are final.
     """
 
     async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
-        """Exactly ``length`` bytes, zeros behind the end of the chunk. Every replica is tried."""
+        """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
+        replica."""
         ...
 
     def learn(self, layout: Layout, *, write: bool) -> None:
-        """A layout has come, with what lets this client use the chunks, and write them or not."""
+        """Store the capabilities of a layout. ``write`` says whether they permit writing."""
         ...
 
     def start_read(
         self, place: ChunkPlace, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
-        """As ``read``, but sent before this returns, without a task. Only one replica is tried,
-        with a short timeout: after an error, call ``read``. None when it would have to wait.
-        ``version``: the data version of the file. As long as it is the same, and this client does
-        not write to the chunk, its bytes may be as they were."""
+        """Like ``read``, but sends the request before returning, without a task. Returns None if it
+        would have to wait.
+
+        Only one replica is tried, with a short timeout: after an error, call ``read``. ``version``
+        is the data version of the file. While it is unchanged and this client does not write to the
+        chunk, the read may return the chunk's earlier data.
+        """
         ...
 
     async def write(
@@ -210,11 +216,11 @@ class ChunkServers(Protocol):
         sync: bool = False,
         also: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """All replicas have the bytes. A ``fresh`` place creates the chunk. ``fence``, ``sync`` and
-        ``also``: see WriteChunk; FENCED.
+        """Write to all replicas. If ``place`` is ``fresh``, the write creates the chunk. See
+        WriteChunk for ``fence``, ``sync`` and ``also``.
 
-        REPLICA_FAILED after the failure was reported to the metaserver. The buffers must not change
-        before this returns; after a failure, never.
+        Raises FENCED, or REPLICA_FAILED after reporting the failure to the metaserver. The buffers
+        must not change before this returns, and must never change after a failure.
         """
         ...
 
@@ -227,27 +233,27 @@ class ChunkServers(Protocol):
         also: Sequence[tuple[int, int]],
         done: Callable[[Rest | None], None],
     ) -> bool:
-        """As ``write`` with ``sync``, but sent before this returns, without a task. False: it would
-        have to wait, and nothing was sent.
+        """Like ``write`` with ``sync``, but sends the request before returning, without a task.
+        Returns False, having sent nothing, if it would have to wait.
 
-        ``done`` is called once. With None: all replicas have synced the bytes. Otherwise the first
-        attempt has failed, and the argument must be awaited: it ends as ``write`` does.
+        ``done`` is called once: with None if all replicas have synced the data. Otherwise the first
+        attempt has failed, and the argument must be called and awaited; it ends as ``write`` does.
         """
         ...
 
     async def sync(self, place: ChunkPlace, since: int) -> None:
-        """All that was written to the chunk is on stable storage on every replica of ``place``.
+        """Put all data written to the chunk on stable storage on every replica of ``place``.
 
-        ``since``: the version at which this client wrote the oldest of it; 0: it wrote nothing.
-        OUT_OF_ORDER when every replica has crashed since then and may have lost some of it.
-        REPLICA_FAILED, for other failures, after they were reported to the metaserver.
+        ``since`` is the version of this client's oldest unsynced write, or 0 if it wrote nothing.
+        Raises OUT_OF_ORDER if every replica has crashed since then and may have lost data. Other
+        failures are reported to the metaserver and raise REPLICA_FAILED.
         """
         ...
 
     async def clone(self, place: ChunkPlace, source: ChunkPlace, length: int) -> None:
-        """Copy the first ``length`` bytes of a chunk to the fresh chunk ``place``: all its replicas
-        have the same bytes then, on stable storage. After a failure some of them may have the copy,
-        or get it later."""
+        """Copy the first ``length`` bytes of a chunk to the fresh chunk ``place``, whose replicas
+        then all have the same data on stable storage. After a failure, some replicas may have the
+        data or receive it later."""
         ...
 
     async def assemble(
@@ -258,7 +264,7 @@ class ChunkServers(Protocol):
         seed: int,
         digest: bytes,
     ) -> None:
-        """As ``clone``, from parts of several chunks: see AssembleChunk."""
+        """Like ``clone``, but from parts of several chunks: see AssembleChunk."""
         ...
 
     async def fingerprints(self, place: ChunkPlace, offset: int, length: int, seed: int) -> Buffer:

@@ -43,35 +43,34 @@ FINAL_ERRORS = frozenset(
 """If every address answers with one of these at the first attempt, no retry will help."""
 
 SHUT_OUT_AFTER_NS = 5 * 10**9
-"""When most servers refuse this machine for so long, its access was taken away. A mode that works
-without servers does so before that."""
+"""If most servers refuse this machine for this long, its access was revoked. A mode that can work
+offline goes offline sooner."""
 
 Received: TypeAlias = tuple[Peer, int, bytes]
-"""A request of a server: its connection, its method, and its fields."""
+"""A request from a server: its connection, its method and its fields."""
 
 NS_PER_MS = 1_000_000
 
 SUSPENSION_MIN_MS = 500
-"""How often it is checked whether this machine was suspended; shorter suspensions are ignored."""
+"""The interval of the check for a suspension of this machine. Shorter suspensions are ignored."""
 
 SHORT_MS = 1_000
-"""After a link that broke sooner there is a pause before the next search."""
+"""If a link lasted less than this, the next search is delayed."""
 
 
 class SessionOwner(NamedTuple):
-    """The client of a session: its name in messages to people, and what it asks for."""
+    """The client that owns a session: its name for messages, and the options that it requests."""
 
     host: str
     pid: int
     timeout_ms: int | None = None
-    """Of a soft mount; None: a hard mount."""
+    """The timeout of a soft mount; None for a hard mount."""
     leases: bool = False
-    """Whether it wants promises with the replies."""
+    """Whether the client wants leases with its replies."""
 
 
 class Link:
-    """A connection to the leader with the session open on it. ``ended`` is set when either is
-    over."""
+    """A connection to the leader with an open session. ``ended`` is set when either ends."""
 
     def __init__(self, peer: Peer, session: Session) -> None:
         self.peer = peer
@@ -85,23 +84,24 @@ class Link:
 
 
 class LinkEvents(Protocol):
-    """Called by ``LinkKeeper``; none of these waits."""
+    """Callbacks from ``LinkKeeper``. None of them waits."""
 
     def linked(self, session: int) -> None:
-        """There is a new link, with this session. Notices on the one before may be lost."""
+        """Called for each new link. Notifications on the previous link may have been lost."""
         ...
 
     def expired(self, session: int) -> None:
-        """That session has expired, with all that it held."""
+        """Called when a session has expired, with everything that it held."""
         ...
 
     def claims(self) -> list[int]:
-        """All promises end now, except exclusive ones of inodes that are being written: these,
-        which the session takes to the next link."""
+        """End all leases except the write leases of inodes that are being written. Returns those
+        inodes, which the session reclaims on the next link."""
         ...
 
     def downgraded(self) -> list[int]:
-        """Exclusive promises become shared ones; the inodes of those that stay."""
+        """Downgrade write leases to shared leases. Returns the inodes whose write leases are
+        retained."""
         ...
 
     def transfers(self) -> Transfers:
@@ -109,8 +109,8 @@ class LinkEvents(Protocol):
         ...
 
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
-        """A metaserver has sent a notice or a request; UNKNOWN_METHOD. The request is answered when
-        what is returned was awaited; None: at once."""
+        """Handle a notification or request from a metaserver, or raise UNKNOWN_METHOD. The request
+        is answered once the returned awaitable completes, or immediately for None."""
         ...
 
 
@@ -128,10 +128,9 @@ class LinkKeeper:
         memory: MemberMemory | None = None,
     ) -> None:
         self.session: Session | None = None
-        """The present one, if it has not expired as far as is known."""
+        """The current session, unless it is known to have expired."""
         self._lease_until_ns = 0
-        """Until then the session cannot expire, by a clock that counts suspensions of this
-        machine."""
+        """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
         self._members = Members(addresses, owner.host)
         self._owner = owner
@@ -151,20 +150,20 @@ class LinkKeeper:
         self._refused_since_ns = 0
         self._waiters = trio.lowlevel.ParkingLot()
         self._answering: dict[Received, trio.Event] = {}
-        """Requests of servers that are not answered yet, and what is set when they can be. A
-        repeated request waits for the same."""
+        """Unanswered requests from servers, each with an event that is set when it can be answered.
+        A repeated request waits for the same event."""
 
     @property
     def lease_until_ns(self) -> int:
-        """Until then the session cannot expire, by the monotonic clock."""
+        """The monotonic time until which the session cannot expire."""
         return self._lease_until_ns - self._ports.clock.asleep_ns()
 
     def _now_ns(self) -> int:
         return self._ports.clock.monotonic_ns() + self._ports.clock.asleep_ns()
 
     async def wait(self, *, always: bool = False) -> Link:
-        """The present link, or the next one; TideError when there will be none, and NOT_CACHED
-        while this client works without servers. ``always``: wait then, too."""
+        """Return the current link, or wait for the next. Raises TideError if there will be none,
+        and NOT_CACHED while this client is offline, unless ``always`` is set."""
         while True:
             if self._closed:
                 raise TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
@@ -178,18 +177,18 @@ class LinkKeeper:
             await self._waiters.park()
 
     def set_cut_off(self, cut_off: bool) -> None:
-        """Whether this client works without servers. What is in flight is not waited for then: this
-        client carries it out itself, and so the servers must not do it later."""
+        """Take this client offline or online. Going offline abandons the requests in flight: the
+        client applies them locally, so the servers must not apply them later."""
         self._cut_off = cut_off
         if cut_off and self.session is not None and self.session.is_busy:
             self.session.is_over = True
         if cut_off and self._link is not None:
-            self._link.end("this client works without servers")
+            self._link.end("this client is offline")
         self._waiters.unpark_all()
 
     @property
     def now(self) -> Link | None:
-        """The present link, if there is one."""
+        """The current link, if there is one."""
         link = self._link
         if self._closed or link is None or link.ended.is_set() or link.peer.closed:
             return None
@@ -201,7 +200,7 @@ class LinkKeeper:
         return self._link
 
     def close(self) -> None:
-        """Refuse everybody who waits for a link."""
+        """Fail all callers that wait for a link."""
         self._closed = True
         self._waiters.unpark_all()
 
@@ -211,7 +210,7 @@ class LinkKeeper:
         return ANY_CLUSTER if self._search is None else self._search.cluster
 
     async def keep(self, nursery: trio.Nursery) -> None:
-        """Maintain the link, for ever. The connections live in ``nursery``."""
+        """Maintain the link for ever. The connections run in ``nursery``."""
         self._nursery = nursery
         search = self._search = LeaderSearch(
             self._ports,
@@ -270,22 +269,24 @@ class LinkKeeper:
             del self._answering[received]
 
     async def _reply_after(self, incoming: Incoming, done: trio.Event) -> None:
-        """BUSY when that takes long, for instance because too few chunkservers are up to write to.
-        The work continues, and the metaserver sends the request again."""
+        """Reply once ``done`` is set, or with BUSY if that takes long, for instance because too few
+        chunkservers are up to accept writes. The work continues, and the metaserver resends the
+        request."""
         with trio.move_on_after(RECALL_TIMEOUT_MS / 1000):
             await done.wait()
             incoming.reply(Done())
             return
-        incoming.fail(TideError(Code.BUSY, "changed bytes cannot be committed yet"))
+        incoming.fail(TideError(Code.BUSY, "changed data cannot be committed yet"))
 
     async def _find_link(self, search: LeaderSearch, peer: Peer | None) -> Link:
-        """A link on ``peer``, if that connection still works, else on one to the leader."""
+        """Establish a link on ``peer`` if that connection still works, else search for the
+        leader."""
         if peer is not None:
             try:
                 return Link(peer, await self._session_on(peer))
             except TideError as error:
                 log.warning("%s: %s", peer.name, error)
-                peer.close("no session there")
+                peer.close("the session cannot be opened on this connection")
         return await search.find(self._take)
 
     async def _take(self, leader: Leader) -> Link:
@@ -324,7 +325,8 @@ class LinkKeeper:
                 return session
 
     def expire(self, session: Session) -> None:
-        """The server says that the session has expired: the next link has a new one."""
+        """Handle a server's report that the session has expired. The next link opens a new
+        session."""
         if self.session is session:
             log.warning("session %d has expired", session.id)
             self.session = None
@@ -335,20 +337,20 @@ class LinkKeeper:
             self._link.ended.set()
 
     async def renew(self, link: Link, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
-        """Renew the lease of a link's session. SESSION_EXPIRED, and all errors of a request."""
+        """Renew the session lease of a link. Raises SESSION_EXPIRED, or any error of a request."""
         await self._alive(
             link.session, link.peer.call(KeepAlive(link.session.id), timeout_ms=timeout_ms)
         )
 
     async def _alive(self, session: Session, answer: Awaitable[Alive]) -> None:
-        """Wait for the reply to a request that is sent now, and note the lease in it."""
+        """Await the reply to a request that is being sent, and record the session lease in it."""
         asked_ns = self._now_ns()
         lease_ms = (await answer).lease_ms
         if self.session is session:
             self._lease_until_ns = max(self._lease_until_ns, asked_ns + lease_ms * NS_PER_MS)
 
     async def _keep_alive(self, link: Link) -> None:
-        """Return when the link has ended."""
+        """Renew the session lease periodically until the link ends."""
         while not link.ended.is_set():
             with trio.move_on_after(self._keepalive_ms / 1000):
                 await link.ended.wait()
@@ -365,9 +367,9 @@ class LinkKeeper:
                     link.end(f"the session is not kept alive: {error}")
 
     async def _watch_suspension(self) -> None:
-        """While this machine was suspended the session may have expired, and other clients may have
-        changed what is cached here. The kernel's timeouts do not count that time either. So a
-        suspension counts as a lost connection."""
+        """Treat a suspension of this machine as a lost connection. The session may have expired
+        meanwhile, and other clients may have changed what is cached. The kernel's timeouts do not
+        count suspended time either."""
         asleep_ns = self._ports.clock.asleep_ns()
         while True:
             await trio.sleep(SUSPENSION_MIN_MS / 1000)
@@ -376,7 +378,8 @@ class LinkKeeper:
                 log.info("this machine was suspended for %d s", (asleep_ns - before_ns) // 10**9)
                 if self._link is not None:
                     self._link.end("this machine was suspended")
-                self._events.claims()  # at once: perhaps no server can be reached for a while
+                # end the leases now: the servers may be unreachable for a while
+                self._events.claims()
 
     # --- errors -------------------------------------------------------------------------
 
@@ -398,12 +401,12 @@ class LinkKeeper:
                 error for error in trouble.values() if error.code in FINAL_ERRORS
             )
             self._waiters.unpark_all()
-            if self.session is not None:  # what is cached is not for this machine any more
+            if self.session is not None:  # this machine has lost its right to the cached data
                 self.expire(self.session)
 
     def _is_shut_out(self, trouble: dict[str, TideError]) -> bool:
-        """Whether most servers refuse this machine, and not for a moment: one may have a wrong
-        clock."""
+        """Whether most servers have refused this machine for some time. A brief refusal or a
+        minority does not count, since a clock may be wrong."""
         refusing = sum(error.code is Code.ACCESS_DENIED for error in trouble.values())
         now_ns = self._ports.clock.monotonic_ns()
         if 2 * refusing <= len(self._members.configured):
@@ -413,10 +416,10 @@ class LinkKeeper:
         return now_ns - self._refused_since_ns >= SHUT_OUT_AFTER_NS
 
     def describe_trouble(self) -> str:
-        """Why there is no link, by address, for a person."""
+        """A description, by address, of why there is no link."""
         if self._search is None or not self._search.trouble:
             return "the metaserver takes too long"
-        return "no metaserver takes the session: " + "; ".join(
+        return "no metaserver accepts the session: " + "; ".join(
             str(error) if address in error.detail else f"{address}: {error}"
             for address, error in self._search.trouble.items()
         )

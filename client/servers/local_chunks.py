@@ -1,13 +1,13 @@
-"""Chunk files on this machine, which a client reads and checks by itself.
+"""Reads and verifies chunk files on this machine directly, bypassing the chunkserver.
 
-A chunkserver on the same machine tells where the file of a chunk is, and the checksums of its
-blocks (``LocateChunk``). A read without it saves two wake-ups and two copies. What was told holds
-for one data version of the file, as long as this client does not write to the chunk. Whatever is
-not as expected is left to the chunkserver: a file that cannot be opened, a damaged block, bytes
-that a slow disk would have to bring.
+A chunkserver on the same machine reports the path of a chunk's file and its block checksums
+(``LocateChunk``). A direct read saves two wake-ups and two copies. The report is valid for one data
+version of the file, as long as this client does not write to the chunk. Anything unexpected is left
+to the chunkserver: a file that cannot be opened, a damaged block, or data that would have to come
+from a slow disk.
 
-An open file keeps its disk space after the chunkserver has deleted it. So ``close_deleted_forever``
-closes such files.
+An open file retains its disk space after the chunkserver has deleted it, so
+``close_deleted_forever`` closes such files.
 """
 
 from array import array
@@ -23,17 +23,18 @@ from ...fs.messages.chunk import ChunkFile
 from ...fs.ports.disk import Disk, File
 
 READS_MIN = 4
-"""After so many reads of a chunk from the server, it is asked for the file. Each file costs a
-descriptor here, and a request."""
+"""The file of a chunk is located after this many reads from the server. Each file costs a
+descriptor and a request."""
 FILES_MAX = 64
 CHECK_INTERVAL_MS = 1_000
 CHECKS_MAX = 60
-"""A file is closed after so many checks even if its path exists: that may lead to a new replica."""
+"""A file is closed after this many checks even if its path exists, since the path may lead to a new
+replica."""
 
 
 class _LocalChunk(NamedTuple):
-    """``version``: the data version of the file that the chunk belongs to. ``last_check``: the
-    number of the check that closes it."""
+    """An open chunk file. ``version`` is the data version of the file that the chunk belongs to.
+    ``last_check`` is the number of the check that closes it."""
 
     version: int
     path: str
@@ -44,7 +45,8 @@ class _LocalChunk(NamedTuple):
     sums: "array[int]"
 
     def read(self, offset: int, length: int) -> Buffer | None:
-        """The bytes, fewer at the end of the chunk; None: only the chunkserver can tell."""
+        """Read a range, short at the end of the chunk. Returns None if the chunkserver must serve
+        it."""
         end = min(offset + length, self.length)
         if end <= offset:
             return b""
@@ -58,17 +60,17 @@ class _LocalChunk(NamedTuple):
         for block in range(first, stop):
             at = (block - first) * BLOCK_BYTES
             if block_sum(content[at : at + BLOCK_BYTES]) != self.sums[block]:
-                return None  # damaged, a hole, or its bytes are in the journal
+                return None  # damaged, a hole, or the data is in the journal
         return content[offset - begin : end - begin]
 
 
 class LocalChunks:
-    """Those that this client has open; the least recently used is closed first."""
+    """The chunk files that this client has open. The least recently used is closed first."""
 
     def __init__(self, disk: Disk) -> None:
         """``disk`` is the root of the machine."""
         self.changes = 0
-        """Counts the beginnings and ends of writes by this client."""
+        """Counts the starts and ends of this client's writes."""
         self._disk = disk
         self._chunks: OrderedDict[int, _LocalChunk] = OrderedDict()
         self._reads: OrderedDict[int, int] = OrderedDict()
@@ -76,7 +78,8 @@ class LocalChunks:
         self._opened = trio.Event()
 
     def read(self, handle: int, version: int, offset: int, length: int) -> Buffer | None:
-        """Bytes of a chunk of a file at this data version; None: ask the chunkserver."""
+        """Read from a chunk of a file at this data version. None: the chunkserver must serve the
+        read."""
         chunk = self._chunks.get(handle)
         if chunk is None:
             return None
@@ -91,8 +94,8 @@ class LocalChunks:
             return None
 
     def is_wanted(self, handle: int) -> bool:
-        """A chunk was read from a server on this machine: whether to ask it for the file. If that
-        was in vain, it is asked less and less often."""
+        """Count a read from a local server, and return whether to locate the chunk's file. Failed
+        attempts are repeated less and less often."""
         count = self._reads.pop(handle, 0) + 1
         self._reads[handle] = count
         if len(self._reads) > FILES_MAX:
@@ -100,19 +103,19 @@ class LocalChunks:
         return count >= READS_MIN and count & (count - 1) == 0 and handle not in self._chunks
 
     def found(self, handle: int, version: int, told: ChunkFile, sums: Buffer) -> None:
-        """The server has told where a chunk is."""
+        """Open the chunk file that the server has located."""
         directory, _, name = told.path.rpartition("/")
         if (
             not directory.startswith("/")
             or ".." in directory.split("/")
             or name != f"{handle:016x}"
         ):
-            return  # the server was started with a relative path, or this is no chunk
+            return  # the server was started with a relative path, or this is not a chunk
         path = told.path.lstrip("/")
         try:
             file = self._disk.open(path)
         except TideError:
-            return  # of another user, or in another container
+            return  # it belongs to another user, or is in another container
         table = array("Q")
         table.frombytes(sums)
         self.forget(handle)
@@ -124,7 +127,7 @@ class LocalChunks:
             self.forget(next(iter(self._chunks)))
 
     def changing(self, handle: int) -> None:
-        """This client begins, or ends, to write to a chunk."""
+        """Record that this client starts or finishes a write to a chunk."""
         self.changes += 1
         if handle in self._chunks:
             self.forget(handle)
@@ -150,7 +153,8 @@ class LocalChunks:
                 ):
                     self.forget(handle)
                     self._reads.pop(handle, None)
-                    await trio.lowlevel.checkpoint()  # the close has freed the blocks: that is slow
+                    # the close has freed the blocks, which is slow
+                    await trio.lowlevel.checkpoint()
 
     def close(self) -> None:
         """Close all files."""

@@ -1,4 +1,4 @@
-"""The type of a result that may be there at once. Pure."""
+"""The type of a result that may be available immediately. Pure."""
 
 from collections.abc import Awaitable
 from typing import TypeAlias, TypeVar

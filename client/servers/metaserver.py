@@ -1,17 +1,17 @@
-"""The client of the metaservers: they appear as one server, with retries and failover inside.
+"""The metaserver client: presents the members as one server, with retries and failover.
 
-A request is sent on the *link* (`leader_link.py`). When the link breaks, the request waits for the
-next one and is sent again.
+A request is sent on the *link* (`leader_link.py`). If the link breaks, the request waits for the
+next link and is resent.
 
-A change keeps its (session, slot, sequence) through all repetitions, so it is executed once. Its
-slot is free only when it was answered. If the caller gives up (it is cancelled, or a soft mount
-reaches its timeout) after the change was sent, a background task repeats the change until it is
-answered, since the slot must not be used before.
+A change retains its (session, slot, sequence) across retries, so it is executed once. Its slot is
+freed only by the reply. If the caller is cancelled, or a soft mount times out, after the change was
+sent, a background task retries the change until it is answered, since the slot must not be reused
+earlier.
 
-When the session has expired, a change that was never sent has certainly not been executed; neither
-has one that was sent once, and refused because of that. These are sent again in the new session. A
-change that may have been executed ends with SESSION_EXPIRED: to repeat it could execute it twice,
-and only the caller knows whether that does harm.
+After the session has expired, a change that was never sent has certainly not been executed, nor has
+one that was sent once and refused for that reason. These are resent in the new session. A change
+that is in doubt raises SESSION_EXPIRED: a retry could execute it twice, and only the caller knows
+whether that is harmful.
 """
 
 import logging
@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 
 CLOSE_TIMEOUT_MS = 3_000
-"""An unmount waits this long for the end of its session, which otherwise expires."""
+"""An unmount waits this long to close its session, which otherwise expires."""
 
 
 class MetaClient:
@@ -71,7 +71,7 @@ class MetaClient:
         self.session = 0
         """The id of the latest session; 0 before the first one."""
         self.recalls = 0
-        """Counts what may have ended promises: recalls, and new connections."""
+        """A count of the events that may have ended leases: recalls and new connections."""
         self._opens = OpenInodes()
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
@@ -89,20 +89,20 @@ class MetaClient:
 
     @property
     def trouble(self) -> str:
-        """Why requests are not answered now, for a person; empty: they are."""
+        """A description of why requests are not being answered; empty if they are."""
         link = self._links.current
         if link is None or link.ended.is_set():
             return self._links.describe_trouble()
         return "; ".join(dict.fromkeys(map(str, self._refusals.values())))
 
-    # --- life ----------------------------------------------------------------------------
+    # --- life cycle ----------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Keep the session alive until ``close`` or cancelled."""
+        """Keep the session alive until ``close`` is called or this task is cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                if self._timeout_ms is None:  # else each needs a task with a timeout
+                if self._timeout_ms is None:  # else each request needs a task with a timeout
                     self._inflight.nursery = nursery
                 nursery.start_soon(self._links.keep, nursery)
                 nursery.start_soon(self._keep_releasing)
@@ -110,10 +110,10 @@ class MetaClient:
             self._nursery = self._inflight.nursery = None
 
     async def wait_linked(self, timeout_ms: int = FIRST_LINK_TIMEOUT_MS) -> None:
-        """Return when a leader has taken the session.
+        """Wait until a leader has accepted the session.
 
-        TideError when that cannot be (the wrong cluster, a bad address), or DISCONNECTED after
-        ``timeout_ms``, saying for each address what is wrong with it.
+        Raises TideError if that is impossible (wrong cluster, bad address), or DISCONNECTED after
+        ``timeout_ms``, with the failure of each address.
         """
         with trio.move_on_after(timeout_ms / 1000):
             await self._links.wait()
@@ -121,7 +121,8 @@ class MetaClient:
         raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
 
     async def close(self) -> None:
-        """End the session, if a server can be reached quickly, and everything that runs here."""
+        """Close the session, if a server is quickly reachable, and stop all tasks of this
+        client."""
         self._closed = True
         link = self._links.current
         if link is not None:
@@ -138,11 +139,11 @@ class MetaClient:
 
     @property
     def lease_until_ns(self) -> int:
-        """Until then the session cannot expire."""
+        """The monotonic time until which the session cannot expire."""
         return self._links.lease_until_ns
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
-        """Report to ``events`` what happens to the session."""
+        """Report session events to ``events``. Returns the previous listener."""
         before, self._events = self._events, events
         return before
 
@@ -152,18 +153,18 @@ class MetaClient:
         return self._links.now is not None
 
     def go_first(self, unsent: UnsentChanges) -> None:
-        """Send these changes before requests that they precede."""
+        """Register changes that must be sent before each request that they precede."""
         self._unsent = unsent
 
     def _must_wait(self, request: Request[Any]) -> bool:
         return self._unsent is not None and self._unsent.precedes(request)
 
     async def settled(self) -> None:
-        """Return when all changes are answered whose callers gave up before this."""
+        """Wait for the replies to all changes whose callers were already cancelled."""
         await self._slots.settled()
 
     async def renew(self, session: int) -> None:
-        """Return when that session is known to live, with a new lease; SESSION_EXPIRED."""
+        """Renew the session lease of this session. Raises SESSION_EXPIRED."""
         with time_limit(self._timeout_ms, lambda: self._unanswered("renewal of the lease")):
             await self._renew(session)
 
@@ -181,36 +182,37 @@ class MetaClient:
                 return
 
     async def probe(self, timeout_ms: int) -> None:
-        """Return when the leader has answered; TideError when it does not in time."""
+        """Check that the leader responds within the timeout. Raises TideError if it does not."""
         link = self._links.now
         if link is None:
             raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
         await self._links.renew(link, timeout_ms)
 
     async def relay(self, request: Request[R]) -> R:
-        """The leader's reply to a request of another process, or the error of the only attempt.
-        Nothing is sent before it, and it is no mutation of this session."""
+        """Relay another process's request to the leader, with a single attempt. No unsent changes
+        are sent first, and the request is not a mutation of this session."""
         link = self._links.now
         if link is None:
             raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
         return await link.peer.call(request)
 
     def set_cut_off(self, cut_off: bool) -> None:
-        """Whether this client works without servers: then no request waits for them."""
+        """Take this client offline or online. While it is offline, no request waits for the
+        servers."""
         self._links.set_cut_off(cut_off)
         self._slots.session_changed()
 
     async def call(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> R:
-        """The reply, or a final TideError."""
+        """Send a request and return its reply, or raise a final TideError."""
         reply, _ = await self.exchange(request, payload, session=session)
         return reply
 
     async def exchange(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
-        """The reply with its payload, or a final TideError."""
+        """Send a request and return its reply and payload, or raise a final TideError."""
         if self._unsent is not None and self._unsent.precedes(request):
             await self._unsent.flush()
         if self._timeout_ms is None or isinstance(request, PATIENT):
@@ -219,14 +221,14 @@ class MetaClient:
             return await self._answered(request, payload, session)
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
-        """As ``call``; a Future where no task is needed."""
+        """Like ``call``, but returns a Future if no task is needed."""
         if self._must_wait(request):
             return self._late(request, payload)
         sent = self._inflight.send(request, lambda reply, _: reply, payload)
         return sent or self._late(request, payload)
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
-        """As ``start``, with the reply's payload."""
+        """Like ``start``, but the result includes the reply's payload."""
         if self._must_wait(request):
             return self._late_exchange(request)
         return self._inflight.send(request, lambda *both: both) or self._late_exchange(request)
@@ -246,29 +248,29 @@ class MetaClient:
         return f"{what}; {self._links.describe_trouble()}"
 
     def opened(self, inode: int, *, known: bool = True) -> None:
-        """Count one opening. ``known``: the server was told."""
+        """Count one open of an inode. ``known``: the server knows of it."""
         self._opens.opened(inode, known=known)
 
     def released(self, inode: int, *, known: bool = True) -> None:
-        """One opening ended."""
+        """Count one close of an inode."""
         self._opens.released(inode, known=known)
         if self._opens.to_release:
             self._something_closed.set()
 
     def reserved(self, inode: int, index: int, handle: int) -> None:
-        """Reserve this chunk anew when the leader changes."""
+        """Record a reserved chunk, so that it is reserved again when the leader changes."""
         if self._links.session is not None:
             self._links.session.reserved.add((inode, index, handle))
 
     def committed(self, inode: int, index: int, handle: int) -> None:
-        """It is not reserved any more."""
+        """Record that a reserved chunk was committed or abandoned."""
         if self._links.session is not None:
             self._links.session.reserved.discard((inode, index, handle))
 
     # --- from the link (LinkEvents) ------------------------------------------------
 
     def linked(self, session: int) -> None:
-        """There is a new link."""
+        """Handle a new link."""
         self.session = session
         self.recalls += 1
         self._slots.session_changed()
@@ -276,17 +278,18 @@ class MetaClient:
             self._events.linked()
 
     def expired(self, session: int) -> None:
-        """That session is over."""
+        """Handle the expiry of a session."""
         if self._events is not None:
             self._events.expired(session)
 
     def claims(self) -> list[int]:
-        """The exclusive promises that the session takes to the next link."""
+        """The inodes whose write leases the session reclaims on the next link."""
         self.recalls += 1
         return [] if self._events is None else self._events.claims()
 
     def downgraded(self) -> list[int]:
-        """The exclusive promises that stay, while the others become shared ones."""
+        """Downgrade write leases to shared leases. Returns the inodes whose write leases are
+        retained."""
         self.recalls += 1
         return [] if self._events is None else self._events.downgraded()
 
@@ -295,7 +298,7 @@ class MetaClient:
         return self.transfer_meter.take()
 
     def received(self, request: Request[Any]) -> Awaitable[None] | None:
-        """A notice, or a request."""
+        """Handle a notification or a request from a metaserver."""
         if isinstance(request, LocksGranted):
             if self._events is not None:
                 self._events.granted(request)
@@ -316,7 +319,7 @@ class MetaClient:
         carry = self._change if is_change(request) else self._repeat
         if not opens(request):
             return await carry(request, payload, session)
-        assert session is None, "what is opened is opened again by who has it open"
+        assert session is None, "an open is not tied to a session: its holder reopens it"
         since = self._opens.begin_opening()
         try:
             answer = await carry(request, payload, None)
@@ -326,7 +329,7 @@ class MetaClient:
         return answer
 
     async def keep_open(self, since: int, inode: int) -> None:
-        """An inode that was just opened stays open, also if a Release for it was in flight."""
+        """Reopen an inode that was just opened, if a Release for it was in flight."""
         while self._opens.crossed(since, inode):
             since = self._opens.begin_opening()
             try:
@@ -335,11 +338,12 @@ class MetaClient:
                 self._opens.end_opening()
 
     async def _reopen(self, inode: int) -> bool:
-        """Open the inode on the leader once more; whether it still exists."""
+        """Open the inode on the leader again. Returns whether it still exists."""
         try:
             await self._repeat(Open(inode, 0), (), None)
         except TideError as error:
-            if error.code is not Code.STALE_HANDLE:  # it is gone: its user gets the error
+            # if it was deleted, its user gets the error later
+            if error.code is not Code.STALE_HANDLE:
                 raise
             return False
         return True
@@ -351,7 +355,8 @@ class MetaClient:
         session: int | None,
         failure: Failure | None = None,
     ) -> tuple[R, memoryview]:
-        """``failure``: of the first attempt, if there was one."""
+        """Send a request that is not a change until it is answered. ``failure`` is that of the
+        first attempt, if any."""
         backoff = Backoff(self._ports.randomness)
         sent = failure is not None
         try:
@@ -394,8 +399,8 @@ class MetaClient:
         try:
             answer = await self._send_change(change, request, payload, session, failure)
             if change.maybe_done and opens(request):
-                # The reply was kept in the replicated log. That the file is open was known only to
-                # the leader that gave the reply.
+                # The reply was stored in the operation log, but only the leader that sent it knew
+                # that the file is open.
                 exists = await self._reopen(opened_inode(request, answer[0]))
         except trio.Cancelled:
             self._abandon(change, request, payload, session)
@@ -408,8 +413,8 @@ class MetaClient:
             raise
         self._slots.give_back(change)
         if is_unnamed and not exists:
-            # It has no name, and the new leader did not know that it is open: so it was deleted. No
-            # application has seen it.
+            # The file has no name, and the new leader did not know that it was open, so it was
+            # deleted. No application has seen it.
             return await self._change(request, payload, session)
         return answer
 
@@ -420,8 +425,8 @@ class MetaClient:
         payload: Sequence[Buffer],
         session: int | None,
     ) -> None:
-        """The caller does not wait for the answer. Once a change was sent, its slot is used again
-        only after that."""
+        """Handle a change whose caller has stopped waiting. If it was sent, it completes in the
+        background, and only then is its slot reused."""
         if change.sent and self._nursery is not None and not self._closed:
             copied = [bytes(buffer) for buffer in payload]
             change.maybe_done = True
@@ -450,7 +455,7 @@ class MetaClient:
                     raise TideError(
                         Code.SESSION_EXPIRED,
                         f"{type(request).__name__}: the session ended before it was answered;"
-                        " it may have been executed or not",
+                        " it may or may not have been executed",
                     )
                 anew = await self._slots.take(session)
                 change.session, change.mutation = anew.session, anew.mutation
@@ -475,12 +480,12 @@ class MetaClient:
             if opens(request):
                 self.release_unused(opened_inode(request, reply))
         except TideError as error:
-            log.info("%s, whose caller has given up: %s", type(request).__name__, error)
+            log.info("%s, whose caller was cancelled: %s", type(request).__name__, error)
         finally:
             self._slots.give_back(change)
 
     async def _recover(self, link: Link, error: TideError, backoff: Backoff) -> None:
-        """Return when it is time to send the request again; a final error is raised."""
+        """Wait until the request may be resent, or raise the error if it is final."""
         if error.code is Code.DISCONNECTED:
             # Also when the connection was closed before the request was sent.
             link.end(error.detail)
@@ -516,7 +521,7 @@ class MetaClient:
         return await self._answered_change(change, request, payload, None, failure)
 
     def release_unused(self, inode: int) -> None:
-        """It was opened, or may have been, for a caller that has given up."""
+        """Release an inode that was, or may have been, opened for a cancelled caller."""
         self.opened(inode)
         self.released(inode)
 
@@ -533,7 +538,7 @@ class MetaClient:
                     await link.peer.call(Release(batch))
                     self._opens.acknowledged(batch)
             except TideError as error:
-                # Each attempt has a batch of its own: some inodes may be open again by then.
+                # Each attempt builds a new batch, since some inodes may have been reopened.
                 log.debug("a Release will be sent again: %s", error)
             if not self._opens.to_release:
                 self._something_closed = trio.Event()

@@ -1,9 +1,9 @@
 """Bounds the bytes in flight to or from one chunkserver by the measured rate of the link.
 
-On a slow link, everything in flight waits in one queue: in front of probes, keep-alives, and the
-requests whose timeouts are running. So the *window* is what the link delivers in the shortest
-measured round trip plus QUEUE_MS, and larger transfers are split into pieces. On a fast link the
-window exceeds every request after a few round trips, and nothing is split.
+On a slow link, all data in flight waits in one queue, ahead of probes, keep-alives and requests
+whose timeouts are running. So the *window* is what the link delivers in the shortest measured round
+trip plus QUEUE_MS, and larger transfers are split into pieces. On a fast link the window exceeds
+every request after a few round trips, and nothing is split.
 """
 
 from __future__ import annotations
@@ -23,18 +23,19 @@ PIECES_PER_WINDOW = 2
 QUEUE_MS = 150
 """The delay that a transfer may add to other requests on the same link."""
 GROWTH = 3
-"""Each delivered byte widens the window by at most this many: a traffic shaper lets a short burst
-through at full speed."""
+"""Each delivered byte widens the window by at most this many bytes, since a traffic shaper lets a
+short burst through at full speed."""
 IDLE_MS = 5_000
-"""After a pause of this length the rate is measured again, because the link may be another one."""
+"""After a pause of this length the rate is measured again, because the link may have changed."""
 NS_PER_MS = 1_000_000
 
 Move = Callable[[int, int], Awaitable[None]]
-"""Transfers the bytes from a start to an end."""
+"""Transfers the range from a start offset to an end offset."""
 
 
 class Pace:
-    """One direction of the link to one server. Transfers start in the order of their calls."""
+    """Paces one direction of the link to one server. Transfers start in the order of their
+    calls."""
 
     def __init__(self, clock: Clock) -> None:
         self.delivered_bytes = 0
@@ -80,7 +81,8 @@ class Pace:
 
     @property
     def _piece_bytes(self) -> int:
-        """A power of two, so that pieces are aligned with the checksum blocks of a chunk."""
+        """The piece size: a power of two, so that pieces align with the checksum blocks of a
+        chunk."""
         share = self._window_bytes // PIECES_PER_WINDOW
         return max(PIECE_MIN_BYTES, 1 << share.bit_length() >> 1)
 
@@ -91,7 +93,7 @@ class Pace:
         return not self._flying_bytes or self._flying_bytes + length <= self._window_bytes
 
     async def _fly(self, move: Move, start: int, end: int) -> None:
-        """Transfer one piece, which counts as in flight already."""
+        """Transfer one piece, which is already counted as in flight."""
         began_ns, before_bytes = self._clock.monotonic_ns(), self.delivered_bytes
         self._active_ns = began_ns
         try:
@@ -107,14 +109,15 @@ class Pace:
             self._landed.unpark_all()
 
     def _measured(self, length: int, delivered_bytes: int, began_ns: int) -> None:
-        """A piece has arrived. With it, ``delivered_bytes`` have arrived since it was sent."""
+        """Adjust the window after a piece has arrived. ``delivered_bytes``, including the piece,
+        have arrived since it was sent."""
         took_ns = max(1, self._since_ns(began_ns))
         self._active_ns = began_ns + took_ns
         self.latency_ms = took_ns // NS_PER_MS
         self._shortest_ns = min(self._shortest_ns or took_ns, took_ns)
         fitting = delivered_bytes * (self._shortest_ns + QUEUE_MS * NS_PER_MS) // took_ns
         if took_ns <= self._shortest_ns + QUEUE_MS * NS_PER_MS:
-            fitting = max(fitting, self._window_bytes)  # a small request says nothing of the rate
+            fitting = max(fitting, self._window_bytes)  # a small request does not measure the rate
         widest = min(self._window_bytes + GROWTH * length, WINDOW_MAX_BYTES)
         self._window_bytes = max(PIECES_PER_WINDOW * PIECE_MIN_BYTES, min(fitting, widest))
 

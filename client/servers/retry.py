@@ -1,11 +1,10 @@
-"""Repeating what the servers cannot do yet, and giving up on a soft mount.
+"""Retries operations that the servers cannot complete yet, and times out on a soft mount.
 
-A hard mount waits for its servers as long as it takes. On a soft one an operation ends with
-TIMED_OUT after the timeout of the mount (nfs(5)). ``timeout_ms`` is that timeout, None on a hard
-mount.
+A hard mount waits for its servers indefinitely. On a soft mount an operation fails with TIMED_OUT
+after the mount's timeout (nfs(5)). ``timeout_ms`` is that timeout, or None on a hard mount.
 
-Which server is asked next is decided elsewhere: for metaservers in ``leader_link.py``, for replicas
-of a chunk in ``chunkserver.py``.
+The next server to try is chosen elsewhere: in ``leader_link.py`` for metaservers, and in
+``chunkserver.py`` for the replicas of a chunk.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -20,25 +19,26 @@ from ...fs.ports.clock import Clock
 NS_PER_MS = 1_000_000
 
 SPACE_TIMEOUT_MS = 120_000
-"""So long a write waits for the trash to be emptied."""
+"""How long a write waits for the trash to be purged."""
 
 FULL_ATTEMPTS = 4
 FULL_TIMEOUT_MS = 2_000
-"""The leader replaces a full replica if it can, and learns the free space with each heartbeat. A
-write that still meets one after so many attempts and so much time fails with NO_SPACE."""
+"""The leader replaces a full replica if it can, and learns the free space from each heartbeat. A
+write that still meets a full replica after this many attempts and this much time fails with
+NO_SPACE."""
 
 LEASE_RETRY_MS = 5
 LEASE_RETRY_MAX_MS = 100
 LEASE_RETRY_FACTOR = 1.25
 
 _DATA_MISSING = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK})
-"""No replica that can be reached has the bytes. A server that has them may be starting; but if none
-comes, an application must not hang for ever because of bytes that are lost."""
+"""No reachable replica has the data. A server that has it may be starting, but if none appears, an
+application must not hang for ever on lost data."""
 
 
 @contextmanager
 def time_limit(timeout_ms: int | None, describe: Callable[[], str]) -> Iterator[None]:
-    """Cancel the body after the timeout of a soft mount: TIMED_OUT, with what ``describe`` says."""
+    """Cancel the body after a soft mount's timeout, and raise TIMED_OUT with ``describe()``."""
     if timeout_ms is None:
         yield
         return
@@ -49,9 +49,9 @@ def time_limit(timeout_ms: int | None, describe: Callable[[], str]) -> Iterator[
 
 
 class Retry:
-    """The attempts of one operation whose failures are seen by the caller.
+    """The retry state of one operation whose caller handles each failed attempt.
 
-    An attempt is never cut off: a soft mount gives up after the first one that ends too late.
+    An attempt is never interrupted: a soft mount fails after the first attempt that ends too late.
     """
 
     def __init__(self, clock: Clock, timeout_ms: int | None) -> None:
@@ -63,7 +63,8 @@ class Retry:
         self._full_since_ns = 0
 
     def judge(self, error: TideError) -> TideError:
-        """The error of an attempt that writes, or NO_SPACE if full replicas fail it repeatedly."""
+        """Return the error of a write attempt, or NO_SPACE if full replicas have failed it
+        repeatedly."""
         if not _is_of_full_replica(error):
             return error
         now_ns = self._clock.monotonic_ns()
@@ -76,8 +77,8 @@ class Retry:
         return TideError(Code.NO_SPACE, error.detail)
 
     async def pause(self, error: TideError) -> None:
-        """Return when it is time for the next attempt, or give up: TIMED_OUT on a soft mount, and
-        ``error`` itself when the bytes seem to be lost, or no room comes."""
+        """Wait until the next attempt is due, or raise: TIMED_OUT on a soft mount, and ``error``
+        itself if the data seems to be lost or no space becomes free."""
         tried_ms = (self._clock.monotonic_ns() - self._began_ns) // NS_PER_MS
         if self._timeout_ms is not None and tried_ms >= self._timeout_ms:
             raise _timed_out(tried_ms, str(error)) from error
@@ -89,11 +90,11 @@ class Retry:
 
 
 async def ask_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
-    """Ask for a promise until there is one. No other task runs between that and the return.
+    """Request a lease until one is granted. No other task runs between the grant and the return.
 
-    The servers make none while a session changes the inode, or has to answer a recall of it. That
-    usually takes a moment; but a session that is gone is waited for until its lease ends, so the
-    pauses grow.
+    The servers grant none while a session changes the inode or has yet to answer its recall. That
+    is usually brief, but a dead session is waited for until its session lease ends, so the delays
+    grow.
     """
     delays = _Delays(LEASE_RETRY_MS, LEASE_RETRY_MAX_MS, LEASE_RETRY_FACTOR)
     while not is_leased():
@@ -103,7 +104,7 @@ async def ask_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[N
 
 
 class _Delays:
-    """Each is longer than the one before by a factor, up to a maximum."""
+    """Delays that grow exponentially, up to a maximum."""
 
     def __init__(self, first_ms: float, max_ms: float, factor: float) -> None:
         self._next_ms = first_ms
@@ -117,7 +118,8 @@ class _Delays:
 
 
 def _is_of_full_replica(error: TideError) -> bool:
-    """Chunkservers of all releases pass the errors of their chain on in the detail."""
+    """Whether a full replica failed a write. Chunkservers of all releases pass on the errors of
+    their chain in the detail."""
     return error.code is Code.REPLICA_FAILED and TABLE[Code.NO_SPACE].meaning in error.detail
 
 

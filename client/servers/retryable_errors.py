@@ -1,4 +1,4 @@
-"""Which requests are repeated after which errors, and what a request does. Pure."""
+"""Classifies requests, and the errors after which they are retried. Pure."""
 
 from typing import Any
 
@@ -28,10 +28,11 @@ REPEATED = frozenset(
 """After these errors a request is sent again. All others are final."""
 
 MAYBE_DONE = frozenset({Code.TIMED_OUT, Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
-"""After these errors a change may have been executed, or may yet be."""
+"""After these errors a change is in doubt: it may have been executed, or may yet be."""
 
 PATIENT = (SetLock, Unlock, Withdraw)
-"""These have no timeout: their outcome must be known. The caller of a lock has one."""
+"""Requests without a timeout, because their outcome must be known. The caller of a lock has its own
+timeout."""
 
 
 def is_change(request: Request[Any]) -> bool:
@@ -49,7 +50,7 @@ def opens(request: Request[Any]) -> bool:
 
 
 def without_lease(reply: Any) -> Any:
-    """The reply, when it is processed so late that a recall may have come in after it."""
+    """Strip the lease from a reply that is processed so late that a recall may have followed it."""
     return msgspec.structs.replace(reply, leased=False) if _is_leased(reply) else reply
 
 
@@ -58,7 +59,7 @@ def _is_leased(reply: object) -> bool:
 
 
 def opened_inode(request: Request[Any], reply: object) -> int:
-    """The inode that such a request has opened."""
+    """The inode that an opening request has opened."""
     if isinstance(request, Open):
         return request.inode
     assert isinstance(reply, Entry | Node), reply

@@ -1,7 +1,7 @@
-"""What a session holds: its slots, its open inodes, its reserved chunks. Pure.
+"""The state of a session: its slots, open inodes and reserved chunks. Pure.
 
-A slot carries one change at a time (RFC 8881 section 2.10.6). It is free only when its change was
-answered: the next one would make the server forget the reply to the last.
+A slot carries one change at a time (RFC 8881 section 2.10.6). It is freed only when its change is
+answered, since the next change would make the server discard the previous reply.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,8 +18,8 @@ class Session:
         assert slots > 0, slots
         self.id = session
         self.is_over = False
-        """It must end before anything else is asked. Then no change that is in flight in it can be
-        carried out any more."""
+        """Whether the session must be closed before any other request is sent. Closing it ensures
+        that none of its changes in flight can be applied later."""
         self.reserved: set[tuple[int, int, int]] = set()
         """Inode, chunk index and handle of chunks that GetLayout has reserved and no Commit has
         used."""
@@ -32,7 +32,7 @@ class Session:
         return len(self._free) < len(self._sequences)
 
     def take(self) -> Mutation | None:
-        """A free slot with its next sequence; None when all are busy."""
+        """Take a free slot, with its next sequence number. Returns None if all are busy."""
         if not self._free:
             return None
         slot = self._free.pop()
@@ -40,7 +40,7 @@ class Session:
         return Mutation(self.id, slot, self._sequences[slot])
 
     def give_back(self, mutation: Mutation) -> None:
-        """Its change was answered, or never sent."""
+        """Free the slot of a change that was answered or never sent."""
         assert mutation.session == self.id, mutation
         assert mutation.sequence == self._sequences[mutation.slot], mutation
         assert mutation.slot not in self._free, mutation
@@ -50,7 +50,7 @@ class Session:
 def resumption(
     session: Session, open_inodes: list[int], claims: list[int]
 ) -> Iterator[ResumeSession]:
-    """The messages that resume a session on a leader, in order: each fits a frame."""
+    """The messages that resume a session on a leader, in order. Each fits in a frame."""
     reserved = sorted(session.reserved)
     size, most = RESUME_PIECES_MAX, max(len(open_inodes), len(reserved), len(claims), 1)
     for start in range(0, most, size):
@@ -68,8 +68,8 @@ class OpenInodes:
     """The inodes that this client has open, and those for which a Release is due.
 
     A Release and an open of the same inode may cross on the network. So a Release is sent only for
-    inodes that have been closed for a whole round of batching. And if an inode was opened while a
-    Release for it was in flight, it must be opened again, which ``crossed`` tells.
+    inodes that have been closed for a whole batching round. An inode that was opened while its
+    Release was in flight must be opened again; ``crossed`` detects that case.
     """
 
     def __init__(self) -> None:
@@ -80,13 +80,13 @@ class OpenInodes:
         self._opening = 0
 
     def opened(self, inode: int, *, known: bool = True) -> None:
-        """``known``: the server knows this opening. Else an earlier Release is still due."""
+        """Count one open. Unless it is ``known`` to the server, an earlier Release remains due."""
         self._counts[inode] = self._counts.get(inode, 0) + 1
         if known:
             self._closed.pop(inode, None)
 
     def released(self, inode: int, *, known: bool = True) -> None:
-        """``known``: the server may know that it is open, so a Release is due."""
+        """Count one close. ``known``: the server may know of the open, so a Release is due."""
         count = self._counts.get(inode, 0) - 1
         assert count >= 0, f"inode {inode} is released more often than opened"
         if count:
@@ -102,17 +102,18 @@ class OpenInodes:
         return bool(self._closed)
 
     def all(self) -> list[int]:
-        """The inodes for ResumeSession: also closed ones, until the server has released them."""
+        """The inodes for ResumeSession, including closed inodes that the server has not
+        released."""
         return sorted(self._counts.keys() | self._closed.keys())
 
     def forget_closed(self) -> None:
-        """The session has expired, so nothing is left to release."""
+        """Drop the pending releases, after the session has expired."""
         self._closed.clear()
 
     # --- releasing -----------------------------------------------------------------------
 
     def next_batch(self, count_max: int) -> list[int]:
-        """The inodes to release now: closed before the last call of this, and not open again."""
+        """The inodes to release now: closed before the previous call, and not reopened."""
         due = [inode for inode, closed in self._closed.items() if closed < self._round]
         del due[count_max:]
         self._round += 1
@@ -121,8 +122,8 @@ class OpenInodes:
         return due
 
     def acknowledged(self, batch: Iterable[int]) -> None:
-        """The server has released the last batch. (Inodes that were opened and closed again since
-        then are released once more.)"""
+        """Record that the server has released the last batch. (Inodes that were reopened and closed
+        since then are released again.)"""
         for inode in batch:
             if self._closed.get(inode, self._round) < self._round - 1:
                 del self._closed[inode]
@@ -130,17 +131,17 @@ class OpenInodes:
     # --- opening -------------------------------------------------------------------------
 
     def begin_opening(self) -> int:
-        """An Open or Create is about to be sent. Pass the result to ``crossed``."""
+        """Call before sending an Open or Create. Pass the result to ``crossed``."""
         self._opening += 1
         return self._round
 
     def crossed(self, since: int, inode: int) -> bool:
-        """Whether ``inode``, just opened, was released by a batch made after ``since``."""
+        """Whether ``inode``, just opened, was released by a batch built after ``since``."""
         self._closed.pop(inode, None)
         return self._sent.get(inode, 0) > since
 
     def end_opening(self) -> None:
-        """An Open or Create is answered."""
+        """Call when an Open or Create is answered."""
         self._opening -= 1
         if not self._opening:
             self._sent.clear()

@@ -1,7 +1,7 @@
-"""Slots: each carries one change at a time, from when it is first sent until it is answered.
+"""Allocates slots, each of which carries one change from its first attempt until its reply.
 
-If the caller of a change gives up, the change is *abandoned*: a background task completes it, and
-its slot is not used before that.
+If the caller of a change is cancelled, the change is *abandoned*: a background task completes it,
+and only then is its slot reused.
 """
 
 import trio
@@ -24,7 +24,7 @@ class PendingChange:
 
 
 class SlotTable:
-    """All slots of the present session (RFC 8881 section 2.10.6)."""
+    """All slots of the current session (RFC 8881 section 2.10.6)."""
 
     def __init__(self, links: LinkKeeper) -> None:
         self._links = links
@@ -34,7 +34,7 @@ class SlotTable:
         self._one_settled = trio.Event()
 
     async def take(self, wanted: int | None) -> PendingChange:
-        """The next free slot; in session ``wanted`` or, None, in any. SESSION_EXPIRED."""
+        """Wait for a free slot in session ``wanted``, or in any if None. Raises SESSION_EXPIRED."""
         self._waiting += 1
         try:
             while True:
@@ -49,12 +49,13 @@ class SlotTable:
             self._waiting -= 1
 
     def take_now(self, session: Session) -> PendingChange | None:
-        """A free slot. None when there is none, or when others wait for one: they would starve."""
+        """Take a free slot without waiting. Returns None if there is none, or if other callers are
+        waiting, which would otherwise starve."""
         mutation = None if self._waiting else session.take()
         return None if mutation is None else PendingChange(session, mutation)
 
     def give_back(self, change: PendingChange) -> None:
-        """The change was answered, or never sent."""
+        """Free the slot of a change that was answered or never sent."""
         change.answered = True
         change.session.give_back(change.mutation)
         if self._waiting:
@@ -65,21 +66,21 @@ class SlotTable:
             self._one_settled = trio.Event()
 
     def abandon(self, change: PendingChange) -> None:
-        """The caller has given up, perhaps before the answer."""
+        """Record that the caller was cancelled, possibly before the reply."""
         if not change.answered:
             self._abandoned.add(change)
 
     def session_changed(self) -> None:
-        """There may be a new session."""
+        """Wake all waiting callers, since there may be a new session."""
         self._waiters.unpark_all()
 
     async def settled(self) -> None:
-        """Return when all changes that were abandoned before this are answered."""
+        """Wait for the replies to all changes that are already abandoned."""
         before = set(self._abandoned)
         while before & self._abandoned:
             await self._one_settled.wait()
 
 
 def session_expired(session: int | None) -> TideError:
-    """A session has ended."""
+    """The error for a session that has ended."""
     return TideError(Code.SESSION_EXPIRED, f"session {session}")

@@ -1,6 +1,7 @@
-"""The operations of one session on chunks, for the mount's metrics and for ``tidefs top``.
+"""Measures a session's chunk operations, for the mount's metrics and for ``tidefs top``.
 
-Nothing is measured unless the mount has a metrics endpoint or the leader has asked recently.
+Nothing is measured unless the mount has a metrics endpoint or the leader has recently requested the
+measurements.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ Done = TypeVar("Done", bound=Callable[..., None])
 
 OTHER_CHUNKS = 0
 LOCAL_READ = "LocalRead"
-"""In place of the name of a request: a read of a chunk file on this machine."""
+"""The name recorded, in place of a request name, for a direct read of a local chunk file."""
 
 
 class TransferMeter:
-    """``counters``: those of the mount."""
+    """Measures the chunk operations of one session. ``counters`` are those of the mount."""
 
     def __init__(self, clock: Clock, counters: Counters) -> None:
         self._clock = clock
@@ -65,8 +66,8 @@ class TransferMeter:
         self.end(began_ns, type(request).__name__, handle, len(received), sum(map(len, sent)))
 
     def timed(self, request: Request[Any], sent: Sequence[Buffer], done: Done) -> Done:
-        """``done``, the callback of a request that is posted now, with the measurement. Its first
-        argument is the reply, an error, or the list of failed replicas."""
+        """Wrap ``done``, the callback of a request that is being posted, with the measurement. Its
+        first argument is the reply, an error, or the list of failed replicas."""
         began_ns = self.begin()
         if began_ns is None:
             return done

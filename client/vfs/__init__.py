@@ -1,1 +1,1 @@
-"""POSIX, as the parts that a small Vfs puts together."""
+"""The POSIX semantics of a mount, in components that ``Vfs`` assembles."""

@@ -1,18 +1,19 @@
-"""O_APPEND: each write goes to the end of the file, also when several clients append.
+"""O_APPEND: each write goes to the end of the file, even when several clients append.
 
-The turn to append is a lock (LockKind.APPEND). Its grant says how long the file is. What is
-appended is committed before the turn is given back. A turn costs two entries of the log. So a
-client that got it at once keeps it for a moment (APPEND_TURN_MS); others wait that long at most. A
-client that had to wait gives it back as soon as nobody here appends any more.
+A client appends under the append lock (LockKind.APPEND), whose grant carries the file's size.
+Appended data is committed before the lock is released. Each acquisition costs two entries of the
+operation log, so a client that got the lock without waiting retains it briefly
+(``APPEND_TURN_MS``); others wait that long at most. A client that had to wait releases the lock as
+soon as it has no more appends queued.
 
-The turn is also needed to truncate a file that is not held exclusively, or to replace its content.
-Otherwise the next append would go to the old end, and leave zeros before it. In modes with promises
-the known size is used only while no other client can change it.
+The lock is also needed to truncate a file without a write lease, or to replace its contents.
+Otherwise the next append would go to the old end and leave zeros before it. In modes with leases,
+the cached size is used only while no other client can change it.
 
-Appends of one mount to one file queue on ``File.appending``, which also guards the turn.
+The appends of one mount to one file queue on ``File.appending``, which also guards the append lock.
 
-When the session expires, appended bytes that are not committed must not be written any more:
-another client may have appended there. They are dropped, which the next flush reports.
+When the session expires, uncommitted appended data must not be written, since another client may
+have appended at that offset. The data is dropped, and the next flush reports the loss.
 """
 
 import logging
@@ -42,8 +43,8 @@ log = logging.getLogger(__name__)
 
 
 class _Turn:
-    """``start``: bytes from there on were appended in this turn. ``waited``: other clients append
-    too. ``fresh``: the file is as long as the grant said."""
+    """One tenure of the append lock. Data from ``start`` on was appended during it. ``waited``:
+    other clients append too. ``fresh``: the file still has the size from the grant."""
 
     __slots__ = ("file", "fresh", "start", "until_ns", "waited")
 
@@ -56,13 +57,14 @@ class _Turn:
 
 
 class _Append:
-    """One write(2), in a task of its own. Once its bytes may be on a server it must be completed,
-    even if its caller was cancelled: otherwise they could arrive in another client's turn."""
+    """One write(2), run in its own task. Once its data may be on a server it must complete, even if
+    its caller was cancelled, or the data could arrive while another client holds the append
+    lock."""
 
     def __init__(self, file: File, data: Buffer) -> None:
         self.file = file
         self.data = data
-        self.begun = trio.CancelScope()  # until its bytes are taken
+        self.begun = trio.CancelScope()  # cancellable until its data is accepted
         self.done = trio.Event()
         self.offset: int | None = None
         self.error: TideError | None = None
@@ -83,8 +85,9 @@ class Appender:
         claim: Callable[[File], Awaitable[None]],
         lock_granted: Callable[[File, LockAnswer], Awaitable[None]],
     ) -> None:
-        """``claim`` returns when a file may be written; no other task runs before the caller goes
-        on. ``lock_granted`` learns what the last holder of the turn has made of the file."""
+        """``claim`` returns when a file may be written, and no other task runs before its caller
+        continues. ``lock_granted`` applies the changes of the previous holder of the append
+        lock."""
         self._backend = backend
         self._files = files
         self._mode = mode
@@ -97,7 +100,8 @@ class Appender:
         self._turns: dict[int, _Turn] = {}
 
     def append_now(self, file: File, data: Buffer) -> int | None:
-        """Append to the cached bytes; None: that is not possible without waiting."""
+        """Append to the cached data and return the offset. Returns None if that would have to
+        wait."""
         turn = self._turns.get(file.inode)
         if (
             turn is None
@@ -114,7 +118,8 @@ class Appender:
         return self._write(file, data)
 
     async def append(self, file: File, data: Buffer) -> int:
-        """Append; the offset of the bytes. They are committed if the mode says so."""
+        """Append, and return the offset of the data. The data is committed if the mode requires
+        it."""
         append = _Append(file, data)
         self._backend.nursery.start_soon(self._carry, append)
         try:
@@ -126,15 +131,18 @@ class Appender:
         raise append.error or TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
 
     async def finish(self, file: File) -> None:
-        """Give the turn back now, because the file was unlinked, or its changes will be dropped.
-        Otherwise the turn is kept for a moment after the last close, for the next open."""
+        """Release the append lock now, because the file was unlinked or its changes will be
+        dropped. Otherwise the lock is retained briefly after the last close, for the next open."""
         async with file.appending:
             await self._give_back(file)
 
     def set_attributes(self, file: File, request: SetAttributes) -> Awaitable[Node]:
-        """Change a file's size or times, in order with all writes. If the file gets shorter, those
-        who append must know that: so this takes the turn, unless the file is held exclusively. A
-        file that seems to be empty may have grown, where nothing is promised."""
+        """Change a file's size or times, in order with all writes.
+
+        Appenders must learn that a file has shrunk, so a truncation takes the append lock unless a
+        write lease is held. So does a truncation of a file that seems empty, which may have grown
+        in a mode without leases.
+        """
         shrinks = request.size is not None and (request.size < file.size or not request.size)
         if shrinks and not self._attributes.claimed(file.inode):
             return self._truncate(file, request)
@@ -146,11 +154,13 @@ class Appender:
 
     @asynccontextmanager
     async def stopped(self, file: File) -> AsyncIterator[None]:
-        """Nobody appends meanwhile. Later appends begin where the file ends then."""
+        """Exclude all appends within this context. Later appends start at the new end of the
+        file."""
         async with file.appending:
             await self._give_back(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
-            session = 0  # repeat if the session expires, unless that has lost an application's lock
+            # retry if the session expires, unless an application's lock was lost with it
+            session = 0
             while session != self._backend.meta.session:
                 session = self._backend.meta.session
                 try:
@@ -184,7 +194,8 @@ class Appender:
             append.done.set()
 
     async def _make_ready(self, append: _Append) -> None:
-        """Return with the turn, and with room for the bytes. The turn may be lost at each await."""
+        """Acquire the append lock and cache space for the data. The lock may be lost at any
+        await."""
         file, length = append.file, len(append.data)
         if file.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
@@ -205,7 +216,8 @@ class Appender:
         return offset
 
     def _write_here(self, file: File, data: Buffer) -> int | None:
-        """Append here first, and send it later; None: that is not possible."""
+        """Append as a deferred write and return the offset. Returns None if that is not
+        possible."""
         offset = file.size
         if not self._deferred_writes.write(file, offset, data, in_turn=True):
             return None
@@ -216,7 +228,7 @@ class Appender:
         return file.inode in self._turns
 
     def lose(self, inode: int, error: TideError) -> None:
-        """The session has expired, with the turn."""
+        """Drop the append lock and its uncommitted data, after the session has expired."""
         turn = self._turns.pop(inode, None)
         if turn is not None:
             start = min(turn.start, turn.file.server_size)
@@ -242,10 +254,10 @@ class Appender:
             if not self._mode.cache_data:
                 file.drop_clean(keep_unsynced=True)
 
-    # --- the turn. The caller has ``file.appending``
+    # --- the append lock. The caller holds ``file.appending``
 
     async def _take_turn(self, file: File) -> None:
-        """Return with the turn, and with the size of the file."""
+        """Acquire the append lock, and with it the current size of the file."""
         while not await self._has_turn_still(file):
             await self._obtain_turn(file)
 
@@ -256,7 +268,7 @@ class Appender:
         if self._backend.clock.monotonic_ns() >= turn.until_ns:
             await self._give_back(file)
             return False
-        if not turn.fresh and not self._mode.cache_data:  # files are truncated without a turn
+        if not turn.fresh and not self._mode.cache_data:  # a file can be truncated without the lock
             reply = await self._backend.meta.call(GetAttributes(file.inode))
             self._backend.absorb(reply.attributes)
         return self._turns.get(file.inode) is turn
@@ -289,8 +301,8 @@ class Appender:
             await self._give_back(file)
 
     async def _give_back(self, file: File) -> None:
-        """Commit what was appended. What cannot be committed is dropped: other clients append at
-        that place."""
+        """Commit the appended data and release the lock. Data that cannot be committed is dropped,
+        since other clients will append at that offset."""
         turn = self._turns.get(file.inode)
         if turn is None:
             return
@@ -310,9 +322,9 @@ class Appender:
     async def _release(self, file: File) -> None:
         try:
             await self._locks.release(_holder(file), 0, LOCK_END)
-        except TideError as error:  # on a soft mount; the lock manager repeats it
-            log.info("inode %d: the turn to append is given back later: %s", file.inode, error)
-        if file.is_blank:  # the file was kept for this lock only
+        except TideError as error:  # on a soft mount; the lock manager retries
+            log.info("inode %d: the append lock will be released later: %s", file.inode, error)
+        if file.is_blank:  # the file was retained only for this lock
             self._files.forget(file.inode)
 
 

@@ -25,12 +25,11 @@ CAPABILITY = b"security.capability"
 NOTHING = NewAttributes()
 TIME_MIN_NS = -(1 << 63)
 TIME_MAX_NS = (1 << 63) - 1
-"""Times from 1677 to 2262. Others are changed to the nearest of these, as on other file systems of
-Linux."""
+"""Times range from 1677 to 2262. Others are clamped, as on other Linux file systems."""
 
 
 class InodeAttributes:
-    """Reads and changes them."""
+    """Reads and changes the attributes of inodes."""
 
     def __init__(
         self,
@@ -51,7 +50,7 @@ class InodeAttributes:
         self._leases = leases
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
-        """The cached attributes, if they are valid; otherwise the servers are asked."""
+        """The cached attributes if they are valid, else attributes fetched from the servers."""
         cached = self._attributes.trusted(inode)
         if cached is not None:
             return self._metadata.known_of(cached)
@@ -60,8 +59,8 @@ class InodeAttributes:
         return asked if before is None else then(asked, _same, partial(_gone, before))
 
     def _directory_before(self, inode: int) -> Attributes | None:
-        """What was known of a directory that the caller has reached by a valid name: it is open, or
-        names are promised."""
+        """The last known attributes of a directory that the caller reached by a valid name: the
+        directory is open, or the mode has leases on names."""
         for opened in self._open_files.directories.all():
             if opened.inode == inode:
                 return opened.attributes
@@ -77,7 +76,7 @@ class InodeAttributes:
         if new.atime_ns is not None or new.atime_now:
             self._metadata.readings.drop(inode)
         new = new._replace(atime_ns=_in_range(new.atime_ns), mtime_ns=_in_range(new.mtime_ns))
-        # chown(2) without a new owner arrives as no change at all, and removes privileges as well.
+        # chown(2) without a new owner arrives as an empty change, and also clears privileges.
         kills = new.kill_privileges or new == NOTHING
         request = SetAttributes(inode, *new._replace(kill_privileges=kills))
 
@@ -98,9 +97,8 @@ class InodeAttributes:
         return finally_(then(done, learn, lambda error: self._metadata.failed(inode, error)), ended)
 
     def _has_size(self, inode: int, size: int) -> bool:
-        """Whether a file certainly has this size already. Then ftruncate(2), which some programs
-        call at the end of each file, changes only its times, and needs no earlier write to be
-        sent."""
+        """Whether a file certainly has this size already. If so, ftruncate(2), which some programs
+        call after writing each file, changes only the times and need not flush earlier writes."""
         if not self._attributes.claimed(inode):
             return False
         file, known = self._files.peek(inode), self._attributes.peek(inode)
@@ -132,8 +130,8 @@ def _same(known: Known) -> Known:
 
 
 def _gone(before: Attributes, error: TideError) -> Known | None:
-    """Another mount has removed a directory that the caller had reached: it is a directory without
-    a name, as on a local disk."""
+    """Report a directory that another mount removed after the caller had reached it as having no
+    links, as on a local disk."""
     if error.code is not Code.STALE_HANDLE:
         return None
     return Known(msgspec.structs.replace(before, links=0), 0, 0)

@@ -1,7 +1,7 @@
-"""Reads under promises.
+"""Reads under leases.
 
-They are linearizable (Herlihy and Wing 1990): a read returns bytes that are promised from its
-beginning to its end. A recall waits for the reads that began under the promise (``File.reading``).
+Reads are linearizable (Herlihy and Wing 1990): a read returns data that is leased from its start to
+its end. A recall waits for the reads that began under the lease (``File.reading``).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .open_files import OpenFile
 
 
 class CoherentReads:
-    """Reads promised files, and gets promises for the others."""
+    """Reads leased files, and acquires leases for the others."""
 
     def __init__(self, core: Core, settle: Callable[[File], Awaitable[None]]) -> None:
         """``settle`` returns when all writes have reached the servers, or never will."""
@@ -42,7 +42,7 @@ class CoherentReads:
         self._siblings = DirectoryReadAhead(core.metadata.names.inodes)
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
-        """Bytes of one version, which was the current one at some time during the call."""
+        """Read data of one version, which was current at some time during the call."""
         file = opened.file
         if file.has_deferred and self._reintegrator.is_new(file.inode):
             self._kernel_pages.filled(file)
@@ -60,13 +60,13 @@ class CoherentReads:
         return self._read_when_leased(opened, offset, length)
 
     def _is_settled(self, file: File) -> bool:
-        """Whether it is promised, and its bytes are there to stay."""
+        """Whether the file is leased, and has no changes that could still be discarded."""
         if self._attributes.trusted(file.inode) is None:
             return False
         return not (file.is_in_doubt(self._meta.session) if file.has_deferred else file.changes)
 
     def _from_memory(self, file: File, offset: int, length: int) -> Buffer | None:
-        """Promised bytes, if they are cached."""
+        """The data, if it is leased and cached."""
         if not self._is_settled(file):
             return None
         end = min(offset + length, file.size)
@@ -81,7 +81,7 @@ class CoherentReads:
     def _read_if_leased(
         self, opened: OpenFile, offset: int, length: int, asked: Awaitable[Buffer]
     ) -> Awaitable[Buffer]:
-        """The bytes that were requested under a promise, if it has lasted until they arrive.
+        """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
         file, connection = opened.file, self._attributes.connection
         file.reading += 1
@@ -95,13 +95,13 @@ class CoherentReads:
         return finally_(then(asked, check), file.read_ended)
 
     def _has_lasted(self, file: File, connection: int) -> bool:
-        """Whether the promises of that connection have lasted until now."""
+        """Whether the leases of this connection are still valid, with no half-written changes."""
         lives = self._clock.monotonic_ns() < self._meta.lease_until_ns
         return lives and connection == self._attributes.connection and not file.half_written
 
     def _read_small(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
-        """Fetch a file that is probably in its inode, whole and with its promise. If it is one of
-        many that are read in order, fetch the next ones, too."""
+        """Fetch a file that is probably inline, whole and with its lease. If it is one of many that
+        are read in order, prefetch the next files too."""
         file = opened.file
         known = self._attributes.peek(file.inode)
         following = self._siblings.next_in(known.parent) if known and known.parent else iter(())
@@ -137,8 +137,9 @@ class CoherentReads:
                 with suppress(TideError):
                     await self._reintegrator.flush()
             if file.half_written:
-                # These changes could still be lost with this mount: then a reader would have seen
-                # bytes that the file never had. (``appending``: a write(2) in progress sends them.)
+                # These changes could still be lost with this mount, and a reader would then have
+                # seen data that the file never had. (``appending``: a write(2) in progress sends
+                # them.)
                 async with file.appending:
                     with suppress(TideError):
                         await self._settle(file)

@@ -1,7 +1,7 @@
-"""The parts of a mount that are the same in every mode, put together.
+"""Assembles the components of a mount that are the same in every mode.
 
-Each part is given what it calls, so the order of construction is the order of dependence. How the
-bytes of files are kept depends on the mode, and is added on top (`file_contents.py`).
+Each component is given the components that it calls, so they are constructed in dependency order.
+File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
 from typing import NamedTuple
@@ -44,36 +44,36 @@ from .tree_size_xattrs import TreeSizeXattrs
 from .xattrs import ExtendedAttributes
 
 CHUNKS_TIMEOUT_MS = 4_000
-"""A mount that can work without servers waits so long for chunkservers."""
+"""A mount that can work offline waits this long for chunkservers."""
 
 
 class Environment(NamedTuple):
-    """What a vfs is given."""
+    """The services and options that a vfs is given."""
 
     meta: MetaServers
     chunks: ChunkServers
     clock: Clock
     mode: Mode
     nursery: trio.Nursery
-    """For background tasks. It must live until the vfs is closed."""
+    """The nursery for background tasks. It must stay open until the vfs is closed."""
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
     host: str = ""
-    """The name of this machine. A pid of another one has no meaning here."""
+    """The name of this machine. Pids from other machines have no meaning on it."""
     access_times: AccessTimes = AccessTimes.RELATIVE
     directory_access_times: bool = True
     fsync_publishes: bool = False
     write_back: bool = True
-    """Whether the modification log is used, in modes with promises."""
+    """Whether the write-back log is used, in modes with leases."""
     local: LocalServers | None = None
-    """What answers in place of the servers, in a mode that works without them."""
+    """The emulation of the servers, in a mode that can work offline."""
     overview: Overview | None = None
-    """In such a mode, what people want to know of it."""
+    """The source of status reports for users, in a mode that can work offline."""
 
 
 class Core:
-    """The parts. ``copies``: whole files on the local disk, in a mode that keeps them."""
+    """The components of a vfs. ``copies`` is the file cache, in a mode that has one."""
 
     def __init__(self, environment: Environment, copies: LocalCopies | None = None) -> None:
         mode, meta = environment.mode, environment.meta

@@ -1,4 +1,4 @@
-"""Listings of directories: opendir, readdir, and the kernel's cache of them."""
+"""Directory listings: opendir, readdir, and the kernel's listing cache."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from .tree_walks import TreeWalks
 
 
 class Directories:
-    """Lists directories, and notes what the kernel caches of that."""
+    """Lists directories, and tracks which listings the kernel has cached."""
 
     def __init__(
         self,
@@ -67,8 +67,8 @@ class Directories:
         """Directories whose names are all being fetched."""
 
     def opendir(self, inode: int) -> MaybeAwaitable[OpenedDirectory]:
-        """A directory under a promise is opened without a request. So is a known one of which the
-        kernel has no listing to keep: its first page will be fetched, and is new then."""
+        """Open a directory. No request is needed if it is leased, or if it is known and the kernel
+        has no listing to retain: its first page will then be fetched afresh."""
         known = self._attributes.peek(inode)
         keep = self._kernel_has(inode, self._names.version(inode))
         if (
@@ -88,9 +88,11 @@ class Directories:
         return self._open_directory(OpenDirectory(known.attributes), keep=False)
 
     def _directory_opened(self, inode: int, reply: Node) -> OpenedDirectory:
-        """The servers were asked for the directory's version, so the first readdir need not ask.
-        The kernel keeps its listing only if the attributes of all entries are valid as well.
-        Otherwise it would ask for them one by one, where a new listing brings them all at once."""
+        """Finish an opendir that fetched the directory's version, which the first readdir reuses.
+
+        The kernel retains its listing only if the attributes of all entries are valid too.
+        Otherwise it would request them one by one, whereas a new listing brings them all at once.
+        """
         self._metadata.absorb(reply.attributes, leased=reply.leased)
         directory = OpenDirectory(reply.attributes)
         version = directory.asked = reply.attributes.data_version
@@ -102,8 +104,7 @@ class Directories:
         return self._open_directory(directory, keep=keep)
 
     def _kernel_has(self, inode: int, version: int) -> bool:
-        """Whether the kernel has a listing of ``version``, and that is the latest one known
-        here."""
+        """Whether the kernel has a listing of ``version``, and that is the latest known version."""
         now_ns = self._clock.monotonic_ns()
         return (
             version == self._kernel_listings.version(inode, now_ns)
@@ -145,7 +146,7 @@ class Directories:
     def _told(
         self, directory: OpenDirectory, entries: list[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
-        """The reply to a readdir. No entries mean the end."""
+        """The reply to a readdir. An empty list marks the end."""
         inode, version = directory.inode, directory.stream.listed
         if directory.cached:
             self._kernel_listings.added(inode, version, self._names_until_ns(inode))
@@ -155,7 +156,7 @@ class Directories:
         return self._metadata.known_all(inode if is_right else None, entries)
 
     def _names_until_ns(self, directory: int) -> int:
-        """Until when the kernel may use the names that it gets now."""
+        """The time until which the kernel may use names that it receives now."""
         cached = self._attributes.peek(directory)
         if cached is None:
             return 0
@@ -167,15 +168,15 @@ class Directories:
         return now_ns + self._metadata.kernel_timeout_ms(now_ns)(cached) * NS_PER_MS
 
     def _turn(self, directory: OpenDirectory, cookie: int, page: Page) -> Page:
-        """Go on with another page; the part of it that is shown."""
+        """Advance to another page. Returns the part of it that is shown."""
         if cookie == 0:
             self._metadata.was_read(directory.inode)
             self._walk_on(directory.inode, page)
         return directory.stream.turn(cookie, page)
 
     def _walk_on(self, inode: int, page: Page) -> None:
-        """A directory is listed from its start: fetch those that may come next. The requests are
-        sent here, together."""
+        """Prefetch the directories that a tree walk may list after this one. The requests are sent
+        immediately, together."""
         if not (self._mode.leases and self._meta.is_linked):
             return
         for following in self._walks.listed(inode, page):
@@ -208,7 +209,7 @@ class Directories:
             raise
         page = self._turn(directory, cookie, page)
         if new and not page.end and self._mode.leases:
-            # The request is sent here: tasks run when the kernel has nothing more to ask.
+            # Send the request now: tasks run only when the kernel has no more requests.
             asked = self._fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
             self._nursery.start_soon(self._fetch_ahead, asked, directory.ahead)
@@ -231,16 +232,16 @@ class Directories:
         if page is None or not self._attributes.trusts_all(page.inodes):
             return None
         stream.listed = version
-        stream.version = 0  # names of the earlier pages may be forgotten by now
+        stream.version = 0  # the names of earlier pages may have been evicted
         return page
 
     def _version_at_hand(self, directory: OpenDirectory) -> int | None:
-        """The version of a directory that is listed from its start; 0: no page is cached that might
-        be of it; None: the servers must be asked."""
+        """The version of a directory that is listed from its start. 0: no cached page can be
+        current. None: the servers must be queried."""
         asked, directory.asked = directory.asked, 0
         is_trusted = self._attributes.trusted(directory.inode) is not None
         if asked and is_trusted:
-            return asked  # opendir has just got it
+            return asked  # opendir has just fetched it
         known = self._listings.version(directory.inode)
         if known is None:
             return 0
@@ -254,16 +255,16 @@ class Directories:
         return then(self._meta.start(GetAttributes(inode)), learn)
 
     async def _fetch_ahead(self, asked: Awaitable[NewPage], ahead: PageAhead) -> None:
-        """While the entries of a page are looked at, the metaserver can collect the next ones."""
+        """Await a prefetched page, which the metaserver collects while the previous page is
+        read."""
         try:
-            with suppress(TideError):  # who reads on asks again, and gets the error
+            with suppress(TideError):  # a reader of this page fetches it again, and gets the error
                 ahead.page = await asked
         finally:
             ahead.arrived.set()
 
     async def _fetched_ahead(self, directory: OpenDirectory, cookie: int) -> NewPage | None:
-        """The page after ``cookie``, if it was fetched ahead and everything in it is still
-        valid."""
+        """The page after ``cookie``, if it was prefetched and everything in it is still valid."""
         ahead, directory.ahead = directory.ahead, None
         if ahead is None or ahead.cookie != cookie:
             return None
@@ -274,7 +275,7 @@ class Directories:
         return new if self._attributes.trusts_all(new.page.inodes) else None
 
     def _fetch(self, inode: int, cookie: int) -> Awaitable[NewPage]:
-        """Fetch a page. All caches learn from it."""
+        """Fetch a page, and update all caches from it."""
         asked = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
         return then(asked, lambda reply: self._fetched(cookie, reply))
 
@@ -287,7 +288,7 @@ class Directories:
             self._names.put(inode, entry.name, entry.attributes.inode, version)
             self._metadata.is_in(inode, entry.attributes)
         inodes = [entry.attributes.inode for entry in reply.entries]
-        # The size of a directory in a bin of the trash is not the number of its entries.
+        # Inside an hourly trash directory, a directory's size is not its number of entries.
         count = sys.maxsize if is_in_trash(inode) else reply.directory.size
         page = Page(cookie, reply.entries, reply.end, inodes, count)
         if self._mode.cache_data:
@@ -295,7 +296,7 @@ class Directories:
         return NewPage(version, collection, page)
 
     def _go_on(self, inode: int, stream: DirectoryStream, cookie: int, new: NewPage) -> Page:
-        """The stream gets a new page."""
+        """Update a stream's version for a newly fetched page, and note a complete listing."""
         version, collection, page = new
         is_same = (stream.version, stream.collection) == (version, collection)
         if cookie == 0 or (is_same and stream.goes_on(cookie)):
@@ -308,9 +309,9 @@ class Directories:
         return page
 
     def is_listed_first(self, inode: int) -> bool:
-        """Whether to list a directory before a name in it is looked up: it has few, and none of
-        them is known. Who looks at one of them mostly goes on with the others. (What this machine
-        lists in place of the servers may lack names that they have.)"""
+        """Whether to list a directory before looking up a name in it: it has few entries, and none
+        is cached. A program that looks up one entry usually continues with the others. (Not while
+        offline: an emulated listing may lack names that the servers have.)"""
         is_asked = self._mode.leases and self._meta.is_linked
         directory = self._attributes.trusted(inode) if is_asked else None
         return (
@@ -320,7 +321,7 @@ class Directories:
         )
 
     def list_unhindered(self, inode: int) -> Awaitable[None]:
-        """Fetch the listing of a small directory, unless others would be waited for."""
+        """Fetch the listing of a small directory, unless that would wait for other clients."""
         coming = self._walks.coming.get(inode)
         if coming is not None:
             return coming.arrived.wait()
@@ -336,7 +337,7 @@ class Directories:
         return then(self._meta.start(request), learn)
 
     def looked_up(self, inode: int) -> None:
-        """A name in a directory had to be looked up on the servers."""
+        """Record that a name in a directory had to be looked up on the servers."""
         directory = self._attributes.trusted(inode) if self._mode.leases else None
         if directory is None or inode in self._learning:
             return
@@ -369,14 +370,13 @@ class Directories:
             self._errors.closed(directory.inode, directory)
 
     def fsyncdir(self, handle: int) -> MaybeAwaitable[None]:
-        """Changes in the directory are durable when this returns. Errors of earlier changes are
-        raised."""
+        """Make the changes in the directory durable, and raise the errors of earlier changes."""
         directory = self._open.get(handle)
         return self._open_files.report_errors(directory, directory, self._sync())
 
     def _sync(self) -> MaybeAwaitable[None]:
-        """Send the modification log. Other changes were durable when they returned, unless this
-        machine has answered itself."""
+        """Send the write-back log. Other changes were durable when they returned, unless they were
+        made offline."""
         if self._local is not None and self._local.emulates:
             return self._local.sync()
         if not self._reintegrator.is_any:
@@ -384,7 +384,8 @@ class Directories:
         return self._reintegrator.flush() if self._local is None else self._flush_to(self._local)
 
     async def _flush_to(self, local: LocalServers) -> None:
-        """The servers may be lost meanwhile."""
+        """Send the write-back log, then sync the offline log if the mount went offline
+        meanwhile."""
         await self._reintegrator.flush()
         if local.emulates:
             await local.sync()

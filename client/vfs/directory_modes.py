@@ -1,7 +1,8 @@
-"""The caching mode of a directory: set by the extended attribute `user.tidefs.mode`.
+"""Sets the consistency mode of a directory, by the extended attribute `user.tidefs.mode`.
 
-The driver leads everybody who enters the directory to the vfs of that mode
-(`client/fuse/directory_modes.py`). getxattr(2) of any file gives the mode of the vfs that is asked.
+The driver routes every access within the directory to the vfs of that mode
+(`client/fuse/directory_modes.py`). getxattr(2) of any file returns the mode of the vfs that serves
+it.
 """
 
 import logging
@@ -30,7 +31,7 @@ directory."""
 
 
 class DirectoryModes:
-    """Sets and removes it."""
+    """Sets and removes the consistency mode of directories."""
 
     def __init__(
         self,
@@ -47,18 +48,18 @@ class DirectoryModes:
         self._kernel = kernel
 
     def set(self, inode: int, value: bytes, flags: int, uid: int) -> Awaitable[None]:
-        """``uid``: the caller."""
+        """Set the mode of a directory on behalf of the user ``uid``."""
         mode_named(value.decode("ascii", "replace"))
         return self._change(inode, SetXattr(inode, MODE_XATTR, value, flags), uid)
 
     def remove(self, inode: int, uid: int) -> Awaitable[None]:
-        """From now on the directory has the mode of its parent."""
+        """Remove the mode of a directory, which then inherits the mode of its parent."""
         return self._change(inode, RemoveXattr(inode, MODE_XATTR), uid)
 
     async def _change(self, inode: int, request: SetXattr | RemoveXattr, uid: int) -> None:
         owner = (await settled(self._attributes.getattr(inode, None))).attributes.uid
         if uid not in (0, owner):
-            raise TideError(Code.NOT_PERMITTED, "only its owner gives a directory a mode")
+            raise TideError(Code.NOT_PERMITTED, "only the owner may set the mode of a directory")
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, own=True)
@@ -69,7 +70,7 @@ class DirectoryModes:
             try:
                 name = await self._name_of(inode)
             except TideError as error:
-                log.info("the kernel asks for directory %d only later: %s", inode, error)
+                log.info("the new mode of directory %d takes effect only later: %s", inode, error)
             else:
                 with trio.move_on_after(LOOK_AGAIN_S):
                     await caches.look_again(name.directory, name.name)

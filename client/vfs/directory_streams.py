@@ -1,10 +1,10 @@
 """Directory streams (POSIX): the position in a listing, and where it ends.
 
-A stream shows names in the order in which they were made. A renamed entry moves to the end, so a
-program that renames what it reads could go on for ever. So a stream returns no more names than the
-directory had when the stream began: those that were there, and stay, come first. (POSIX leaves open
-whether names are shown that were made later.) After seekdir(3) counting begins anew. Nothing here
-waits.
+A stream returns names in the order of their creation. A renamed entry moves to the end, so a
+program that renames what it reads could loop for ever. A stream therefore returns no more names
+than the directory had when the stream began; the names that existed then and still exist come
+first. (POSIX does not specify whether later names are returned.) After seekdir(3) the count starts
+again. Nothing here waits.
 """
 
 from typing import NamedTuple
@@ -26,7 +26,7 @@ class NewPage(NamedTuple):
 
 
 class PageAhead:
-    """The page after ``cookie``, fetched before anybody asks for it. ``page``: None on failure."""
+    """The prefetched page after ``cookie``. ``page`` is None if the fetch failed."""
 
     __slots__ = ("arrived", "cookie", "page")
 
@@ -37,11 +37,11 @@ class PageAhead:
 
 
 class DirectoryStream:
-    """One stream. It keeps only the page that was read last.
+    """One directory stream. It retains only the page that was read last.
 
-    ``version``: that of the directory when the stream began at its start; 0: the pages so far are
-    of several versions, or names of them were evicted. ``collection``: where the names are cached.
-    ``listed``: the version at which the last page was valid.
+    ``version``: the directory's version when the stream began at the start; 0 if the pages so far
+    are of several versions, or some of their names were evicted. ``collection``: where the names
+    are cached. ``listed``: the version at which the last page was valid.
     """
 
     __slots__ = ("_left", "_page", "collection", "listed", "version")
@@ -55,7 +55,7 @@ class DirectoryStream:
         """How many names may still follow the page."""
 
     def behind(self, cookie: int) -> list[DirectoryEntry] | None:
-        """The next entries behind ``cookie``; None: another page is needed."""
+        """The next entries after ``cookie``; None if another page is needed."""
         page = self._page
         if page is None or not page.covers(cookie):
             return None
@@ -66,8 +66,7 @@ class DirectoryStream:
         return self._page is not None and self._page.last == cookie
 
     def turn(self, cookie: int, page: Page) -> Page:
-        """Go on behind ``cookie`` with a page that covers it. The part of the page that is
-        shown."""
+        """Advance to a page that covers ``cookie``. Returns the part of the page that is shown."""
         coming = len(page.behind(cookie))
         left = self._left if cookie and self.goes_on(cookie) else page.names
         if coming >= left:

@@ -1,7 +1,7 @@
-"""The bytes of files: what differs between modes.
+"""The interface to file data, whose handling differs between modes.
 
-`paged_files.py` caches pieces of files in memory. In `client/wholefile/`, an open file is a whole
-file on the local disk, and others see what was written to it when it is closed.
+`paged_files.py` caches blocks of files in memory. In `client/wholefile/`, an open file is a whole
+file on the local disk, and other clients see its changes when it is closed.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from .open_files import OpenFile
 
 
 class FileContents(Protocol):
-    """Called when everything was done that is the same in all modes."""
+    """The mode-specific part of each file operation, called after the part common to all modes."""
 
     # --- attributes
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
-        """The attributes as the holder of ``handle`` sees them; None: of the inode."""
+        """The attributes as the holder of ``handle`` sees them; with None, those of the inode."""
         ...
 
     def setattr(
@@ -38,7 +38,7 @@ class FileContents(Protocol):
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[Opened]:
-        """Make a handle for ``file``, which was counted as open. If that fails, the file is
+        """Create a handle for ``file``, which is already counted as open. On failure, the file is
         closed."""
         ...
 
@@ -65,13 +65,11 @@ class FileContents(Protocol):
     # --- ranges
 
     def allocate(self, opened: OpenFile, length: int, size: int) -> Awaitable[None]:
-        """Fail if there is clearly no room for ``length`` bytes. The file has at least ``size``
-        bytes then."""
+        """Extend the file to at least ``size``. Fails if ``length`` bytes clearly do not fit."""
         ...
 
     def zero(self, opened: OpenFile, start: int, end: int, size: int) -> Awaitable[None]:
-        """Fill a range with zeros, as far as the file reaches. The file has at least ``size`` bytes
-        then."""
+        """Zero a range, up to the end of the file, and extend the file to at least ``size``."""
         ...
 
     def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
@@ -86,7 +84,7 @@ class FileContents(Protocol):
         target_offset: int,
         length: int,
     ) -> MaybeAwaitable[int]:
-        """copy_file_range(2); NOT_SUPPORTED."""
+        """copy_file_range(2). May raise NOT_SUPPORTED."""
         ...
 
     # --- locks: each is a consistency point
@@ -96,13 +94,13 @@ class FileContents(Protocol):
         ...
 
     async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
-        """Called when a lock was granted. Its last holder may have changed the file: nothing that
-        was cached before is read again, here or in the kernel."""
+        """Called when a lock was granted. Its previous holder may have changed the file, so nothing
+        cached earlier, in the client or the kernel, may be read again."""
         ...
 
     async def before_unlock(self, file: File) -> None:
-        """Called before a lock is released. What was written under it has reached the servers when
-        this returns, or never will: the next holder must not be overtaken by it."""
+        """Called before a lock is released. On return, the writes made under the lock have reached
+        the servers or never will, so they cannot overwrite those of the next holder."""
         ...
 
     # --- the mount
@@ -112,5 +110,5 @@ class FileContents(Protocol):
         ...
 
     async def close(self) -> list[TideError]:
-        """Write everything back. The errors of what could not be stored."""
+        """Write everything back. Returns the errors for data that could not be stored."""
         ...

@@ -32,7 +32,7 @@ class FileLocks:
         self._manager = core.locks.manager
         self._reintegrator = core.reintegrator
 
-    # --- what applications ask
+    # --- requests of applications
 
     def getlk(self, handle: int, owner: int, lock: LockRange) -> MaybeAwaitable[LockRange | None]:
         return self._getlk(self._open_files.usable(handle), owner, lock)
@@ -124,11 +124,11 @@ class FileLocks:
 
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a
-        lock may expect."""
+        lock expects."""
         has_news = file.modified or file.failure is not None
         return not (has_news or self._reintegrator.touches(file.inode))
 
-    # --- what closing gives back
+    # --- locks that a close releases
 
     def at_close(self, file: File, owner: int | None) -> list[Holder]:
         """The locks that end with one close(2) by ``owner``: all its fcntl locks on the file."""
@@ -139,11 +139,11 @@ class FileLocks:
 
     def at_release(self, handle: int, file: File) -> list[Holder]:
         """The locks that end with an open file description: flock(2) and F_OFD_SETLK. The kernel
-        does not report them. (Other processes that had locks through it have closed it before, and
-        lost them then.)"""
+        does not report them. (Processes that held other locks through it lost them when they closed
+        it.)"""
         return self._manager.cached.known.through(file.inode, handle)
 
     async def unlock_all(self, file: File, holders: list[Holder]) -> None:
-        """Release locks. TideError: something that was written could not be stored."""
+        """Release locks. Raises TideError if written data could not be stored."""
         for holder in holders:
             await self._unlock(file, holder, 0, LOCK_END)

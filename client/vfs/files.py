@@ -1,8 +1,8 @@
-"""Open files: open, create, read, write, flush, fsync, release.
+"""Operations on open files: open, create, read, write, flush, fsync, release.
 
-This is what all modes have in common. What happens to the bytes depends on the mode
-(`file_contents.py`). An unlinked file that is open keeps working: everything here goes by inode,
-and the servers keep the file while a session has it open.
+This module has the part that all modes share; the handling of data depends on the mode
+(`file_contents.py`). An open file keeps working after it is unlinked: every operation uses the
+inode, and the servers retain the file while a session has it open.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ class FileOperations:
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[Opened]:
-        """Open a file under a promise, or ask the servers for its current version. Cached bytes of
-        another version are dropped."""
+        """Open a file under a lease, or fetch its current version from the servers. Cached data of
+        another version is dropped."""
         if flags & (os.O_ACCMODE | os.O_TRUNC) and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         file = self._open_files.open_leased(inode)
@@ -85,8 +85,8 @@ class FileOperations:
         return then(asked, learn, lambda error: self._metadata.failed(inode, error))
 
     async def _when_settled(self, file: File, use: Callable[[], MaybeAwaitable[Opened]]) -> Opened:
-        """Changes of the file are being dropped. They were lost before this open, which must not
-        fail for that."""
+        """Finish an open once the file's lost changes are dropped. They were lost before this open,
+        which must not fail because of them."""
         assert file.lost is not None
         try:
             await file.lost.over.wait()
@@ -199,18 +199,18 @@ class FileOperations:
         return written if isinstance(written, int) else await written
 
     async def _when_proved(self, again: Callable[[], MaybeAwaitable[T]]) -> T:
-        """Call ``again`` when it is certain whether the session, with its locks on the file, still
+        """Call ``again`` once it is known whether the session, with its locks on the file, still
         exists."""
         await self._session_locks.manager.confirm_session()
         return await settled(again())
 
-    # --- the end
+    # --- flush, fsync and release
 
     def flush(
         self, handle: int, owner: int | None = None, *, inherited: bool = False
     ) -> MaybeAwaitable[None]:
-        """One close(2). If the mode says so, other clients see all that was written. The fcntl
-        locks of the closing process on the file end."""
+        """Handle one close(2). If the mode requires it, other clients then see all writes. The
+        closing process's fcntl locks on the file are released."""
         opened = self._open_files.usable(handle)
         holders = self._file_locks.at_close(opened.file, owner)
         if holders:
@@ -220,20 +220,20 @@ class FileOperations:
         return self._open_files.report_errors(opened.file, opened, flushing, closes=True)
 
     def flush_unreported(self, handle: int) -> None:
-        """The error of the last flush reached nobody."""
+        """Record that no application saw the error of the last flush."""
         file = self._open_files.handles.get(handle).file
         file.error_reported = False
         self._errors.not_reported(file.inode)
 
     def fsync(self, handle: int, data_only: bool) -> MaybeAwaitable[None]:
-        """All that was written is on stable storage on every replica, and size and time are in the
-        log. With ``data_only`` the time may follow soon after."""
+        """Put all written data on stable storage on every replica, and the size and mtime in the
+        operation log. With ``data_only``, the mtime may follow shortly afterwards."""
         opened = self._open_files.usable(handle)
         syncing = self._contents.sync(opened, data_only=data_only)
         return self._open_files.report_errors(opened.file, opened, syncing)
 
     def release(self, handle: int, owner: int | None = None) -> MaybeAwaitable[None]:
-        """The last close(2) of an open file, with which its locks end."""
+        """Handle the last close(2) of an open file, which releases its locks."""
         releasing = self._contents.release(self._open_files.handles.get(handle))
         return (
             self._release(handle) if releasing is None else self._release_after(releasing, handle)
@@ -272,15 +272,13 @@ class FileOperations:
             await self._release_modified(file)
 
     async def _release_modified(self, file: File) -> None:
-        """Write back changes that came after the last close(2), through a mapping that existed
-        longer. What cannot be stored is dropped with the last handle."""
+        """Write back changes made after the last close(2), through a mapping that outlived it. Data
+        that cannot be stored is dropped with the last handle."""
         try:
             if file.needs_flush and not self._metadata.is_unlinked(file.inode):
                 await self._writer.flush(file)
         except TideError as error:
-            log.warning(
-                "inode %d: what was written last could not be stored: %s", file.inode, error
-            )
+            log.warning("inode %d: the last writes could not be stored: %s", file.inode, error)
             if not file.error_reported:
                 file.report_loss(error)
         finally:
@@ -290,8 +288,8 @@ class FileOperations:
 
 
 def _for_made(attributes: Attributes, flags: int) -> int:
-    """Flags to open a file that was just created. It is empty, unless another client has created
-    it."""
+    """The flags for opening a file that was just created. It is empty, and needs no O_TRUNC, unless
+    another client created it."""
     return flags if attributes.size else flags & ~os.O_TRUNC
 
 

@@ -1,4 +1,4 @@
-"""The free space of a volume: statfs(2). Programs that walk through a tree ask for it often."""
+"""The free space of a volume, for statfs(2). Programs that walk a tree request it often."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 
 SPACE_SETTLES_MS = 3_000
-"""The time after a change of this mount until its effect on the free space is certain. A removed
-file takes space until the servers know that it is closed, and have deleted it."""
+"""How long after a change by this mount its effect on the free space is certain. A removed file
+occupies space until the servers learn that it is closed and delete it."""
 
 
 class FreeSpace:
-    """Caches the servers' replies for a moment, in modes with ``leases``."""
+    """Caches the servers' replies briefly, in modes with ``leases``."""
 
     def __init__(self, meta: MetaServers, clock: Clock, *, leases: bool) -> None:
         self._meta = meta
         self._clock = clock
         self._leases = leases
         self._known: dict[int, tuple[Space, int]] = {}
-        """By inode, with the time until which it is valid."""
+        """The cached replies by inode, each with its expiry time."""
         self._settled_ns: int | None = 0
         """Replies to queries from this time on are cached; None: this mount has changed something
         since the last query."""
 
     def changed(self) -> None:
-        """This mount has changed something."""
+        """Invalidate the cache after a change by this mount."""
         self._known.clear()
         self._settled_ns = None
 

@@ -1,4 +1,4 @@
-"""Operations in progress, and waiting for their end."""
+"""Counts operations in progress, and lets callers wait for them to finish."""
 
 import trio
 
@@ -23,15 +23,15 @@ class InProgress:
             self._ended.unpark_all()
 
     def is_none(self, inode: int) -> bool:
-        """Whether none is in progress."""
+        """Whether no operation is in progress for the inode."""
         return inode not in self._counts
 
     async def wait_none(self, inode: int) -> None:
-        """Return when none is in progress."""
+        """Wait until no operation is in progress for the inode."""
         while inode in self._counts:
             await self._ended.park()
 
     async def wait_idle(self) -> None:
-        """Return when none is in progress for any inode."""
+        """Wait until no operation is in progress for any inode."""
         while self._counts:
             await self._ended.park()

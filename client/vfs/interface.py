@@ -1,17 +1,16 @@
 """The interface between a driver and the vfs, in both directions.
 
-A method of ``FileSystem`` answers at once when the caches can. Otherwise it returns an awaitable,
-and only then does a driver need a task. Failures are TideError, raised at once or by the awaitable.
-Inode numbers are TideFS's own; the root is 1.
+A method of ``FileSystem`` returns its result immediately if the caches can answer. Otherwise it
+returns an awaitable, and only then does a driver need a task. Failures are TideError, raised
+immediately or by the awaitable. Inode numbers are TideFS's own; the root is 1.
 
-The kernel checks permissions before it sends a request (the mount options default_permissions and
-POSIX access lists): only it sees a path that it walks in its own caches, and it knows the caller's
-supplementary groups and capabilities. So the vfs checks none.
+The vfs checks no permissions. The kernel checks them before it sends a request (the mount option
+default_permissions, and POSIX ACLs): only the kernel sees a path that it resolves from its own
+caches, and it knows the caller's supplementary groups and capabilities.
 
-A driver cancels the awaitable of a request that a signal has interrupted. It does so at once only
-for a lock that is waited for. Any other request is cancelled when the signal kills the caller and
-the request has taken INTERRUPT_TIMEOUT_MS, because applications do not expect EINTR from a file
-system.
+A driver cancels the awaitable of a request that a signal has interrupted, but does so immediately
+only for a lock wait. Any other request is cancelled when the signal kills the caller and the
+request has taken INTERRUPT_TIMEOUT_MS, because applications do not expect EINTR from a file system.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -25,8 +24,8 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 
 
 class Caller(NamedTuple):
-    """The process that makes the call. A mode comes with all bits that the application asked for:
-    the server takes away those in ``umask``, unless a default access list overrides it."""
+    """The calling process. A file mode is passed with all the bits that the application requested;
+    the server applies ``umask``, unless a default ACL overrides it."""
 
     uid: int
     gid: int
@@ -35,42 +34,42 @@ class Caller(NamedTuple):
 
 
 class Known(NamedTuple):
-    """Attributes, and for how long the kernel may cache them and the name that led to them."""
+    """Attributes, with the kernel's time to live for them and for the name that led to them."""
 
     attributes: Attributes
     attributes_trust_ms: int
     entry_trust_ms: int
     node: int = 0
-    """Set by a driver: the number by which the kernel knows the inode, if it is another one."""
+    """Set by a driver: the node id by which the kernel knows the inode, if it differs."""
 
 
 class FileShown(Protocol):
     """A file on the local disk."""
 
     when_gone: "Callable[[FileShown], None] | None"
-    """Called when the file is deleted. That is only after everybody who shows it has closed it."""
+    """Called when the file is deleted, which happens only after all its users have closed it."""
 
 
 class LocalFile(Protocol):
-    """A file that is open for reading, and has the same bytes as a file on the local disk as long
-    as it is open."""
+    """A file that is open for reading and, while it is open, has the same data as a file on the
+    local disk."""
 
     is_lent: bool
     """Set by the driver: the kernel reads the local file directly."""
 
     @property
     def file_shown(self) -> FileShown:
-        """The file on the local disk; one object for all who have it open."""
+        """The file on the local disk. All open files share one object."""
         ...
 
     def descriptor(self) -> int:
-        """A file descriptor of it, open for reading."""
+        """A read-only descriptor of the local file."""
         ...
 
 
 class Opened(NamedTuple):
-    """An open file. ``keep_cache``: the pages of it in the kernel's page cache are valid. ``lent``:
-    set by a driver, the number under which the kernel has ``local``; 0: it has not."""
+    """An open file. ``keep_cache``: its pages in the kernel's page cache are valid. ``lent`` is set
+    by a driver: the id under which ``local`` is registered as a passthrough backing file, or 0."""
 
     handle: int
     keep_cache: bool
@@ -100,12 +99,12 @@ class NewAttributes(NamedTuple):
     atime_now: bool = False
     mtime_now: bool = False
     kill_privileges: bool = False
-    """Clear set-user-ID and the like: the caller that truncates has no right to keep them."""
+    """Clear set-user-ID and similar bits, which the truncating caller may not retain."""
 
 
 class LockRange(NamedTuple):
-    """A lock of fcntl(2) or flock(2): bytes ``start`` to ``end - 1``, LOCK_END for all bytes that
-    there may ever be. ``pid`` is shown to people."""
+    """A lock of fcntl(2) or flock(2) on the bytes ``start`` to ``end - 1``. An ``end`` of LOCK_END
+    is unbounded. ``pid`` is only for display."""
 
     exclusive: bool
     start: int
@@ -161,28 +160,32 @@ class FileSystem(Protocol):
         append: bool | None = None,
         owner: int | None = None,
     ) -> MaybeAwaitable[int]:
-        """``append``: write at the end of the file (O_APPEND, which fcntl(2) may set and clear);
-        None: as the file was opened. False for pages of a mapping, which have a fixed place.
-        ``owner``: the process that writes, as in ``flush``; None: it is not known."""
+        """Write to an open file.
+
+        ``append``: write at the end of the file (O_APPEND, which fcntl(2) may set and clear). None
+        means as the file was opened; it is False for pages of a mapping, which have a fixed offset.
+        ``owner`` is the writing process, as in ``flush``, or None if unknown.
+        """
         ...
 
     def flush(
         self, handle: int, owner: int | None = None, *, inherited: bool = False
     ) -> MaybeAwaitable[None]:
-        """One close(2). ``owner``: the process that closes; its fcntl locks on the file end
-        (fcntl(2)). ``inherited``: the process has the file from another one, which still has it."""
+        """Handle one close(2). ``owner`` is the closing process, whose fcntl locks on the file end
+        (fcntl(2)). ``inherited``: the process inherited the file from another that still has it
+        open."""
         ...
 
     def flush_unreported(self, handle: int) -> None:
-        """The error of the last flush reached nobody."""
+        """Record that no application saw the error of the last flush."""
         ...
 
     def release(self, handle: int, owner: int | None = None) -> MaybeAwaitable[None]:
-        """The last close(2) of this open file description. ``owner``: of a flock(2) lock that ends
-        with it.
+        """Handle the last close(2) of an open file description. ``owner`` is the owner of a
+        flock(2) lock that ends with it.
 
-        A range lock that was set through this handle and still exists is one of the open file
-        description (F_OFD_SETLK): the kernel does not unlock it, and it ends here.
+        A range lock that was set through this handle and still exists belongs to the open file
+        description (F_OFD_SETLK). The kernel does not unlock it, so this call does.
         """
         ...
 
@@ -197,7 +200,7 @@ class FileSystem(Protocol):
     def copy_file_range(
         self, source: int, source_offset: int, target: int, target_offset: int, length: int
     ) -> MaybeAwaitable[int]:
-        """Between two open files. After NOT_SUPPORTED the kernel copies by reading and writing."""
+        """Copy between two open files. After NOT_SUPPORTED the kernel copies by read and write."""
         ...
 
     def getlk(self, handle: int, owner: int, lock: LockRange) -> MaybeAwaitable[LockRange | None]:
@@ -207,7 +210,8 @@ class FileSystem(Protocol):
     def setlk(
         self, handle: int, owner: int, lock: LockRange, *, wait: bool, flock: bool
     ) -> MaybeAwaitable[None]:
-        """``owner`` is the kernel's number for the process that locks. WOULD_BLOCK, DEADLOCK."""
+        """Set a lock. ``owner`` is the kernel's id for the process. Raises WOULD_BLOCK or
+        DEADLOCK."""
         ...
 
     def unlock(
@@ -220,8 +224,8 @@ class FileSystem(Protocol):
     def readdir(
         self, handle: int, cookie: int
     ) -> MaybeAwaitable[Iterable[tuple[DirectoryEntry, Known]]]:
-        """The entries behind ``cookie``. The driver takes as many as it has room for: each should
-        be made only when it is taken."""
+        """The entries after ``cookie``. The driver takes only as many as fit in its buffer, so they
+        should be produced lazily."""
         ...
 
     def releasedir(self, handle: int) -> None: ...
@@ -237,8 +241,9 @@ class FileSystem(Protocol):
         kill_set_group_id: bool = False,
         uid: int = 0,
     ) -> MaybeAwaitable[None]:
-        """``kill_set_group_id``: the caller that sets this access list is not in the file's group
-        (acl(5)). ``uid``: the caller, for checks that the kernel does not make."""
+        """Set an extended attribute. ``kill_set_group_id``: the caller sets an ACL and is not in
+        the file's group (acl(5)). ``uid`` is the caller, for checks that the kernel does not
+        make."""
         ...
 
     def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]: ...
@@ -247,91 +252,93 @@ class FileSystem(Protocol):
 
 
 class KernelCaches(Protocol):
-    """What the vfs calls, also while it handles a request. Only what is async waits.
+    """The kernel's caches, which the vfs may call even while it handles a request. Only the async
+    methods wait.
 
-    Notices about names and pages can block while a request is unanswered, so a driver sends them
-    from another thread.
+    Notifications about names and pages can block while a request is unanswered, so a driver sends
+    them from another thread.
     """
 
     leases: "LeasedCaches | None"
-    """None: the kernel may not cache what is believed under a promise."""
+    """The coherent caches. None: the kernel may not cache anything under a lease."""
 
     reads_files: bool
-    """Whether it may read a ``LocalFile`` directly. The vfs does not see such reads."""
+    """Whether the kernel may read a ``LocalFile`` directly. The vfs does not see such reads."""
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
-        """With ``attributes_only`` it has taken effect when this returns: the open that has found
-        another size must not be answered while the kernel would still read up to the old one."""
+        """Invalidate an inode. With ``attributes_only`` this takes effect before returning: an open
+        that has found a new size must not be answered while the kernel still reads up to the old
+        size."""
         ...
 
     def invalidate_entry(self, parent: int, name: bytes) -> None: ...
 
     async def look_again(self, parent: int, name: bytes) -> None:
-        """Have the kernel look a name up before it uses it again. (Where that is not possible, the
-        kernel uses it until its time is over.)"""
+        """Expire a name, so that the kernel looks it up before its next use. (Where that is not
+        possible, the kernel uses the name until its time to live ends.)"""
         ...
 
     async def forget_inode(self, inode: int) -> None:
-        """As ``invalidate_inode``, pages included, and completed when this returns: a process that
-        was granted a lock must not read what was cached before. If this is cancelled, the outcome
-        is open."""
+        """Invalidate attributes and pages, and wait for completion: a process that was granted a
+        lock must not read earlier cached data. If this is cancelled, the outcome is unknown."""
         ...
 
 
 MIXED = -1
-"""Not a data version: the bytes are of several, or of one that is not known."""
+"""In place of a data version: the data is of several versions, or of an unknown one."""
 
 
 class LeasedCaches(Protocol):
-    """The kernel's caches, in a mode with promises: they are invalidated before a promise ends."""
+    """The kernel's caches in a mode with leases, which are invalidated before a lease ends."""
 
     def may_believe_attributes(self, inode: int, version: int) -> bool:
-        """Whether the kernel may cache them at this data version now."""
+        """Whether the kernel may now cache the attributes of an inode at this data version."""
         ...
 
     def bytes_version(self, inode: int) -> int | None:
-        """The data version of all bytes of a file that the kernel may have, or MIXED; None: it has
+        """The data version of the pages that the kernel may have of a file: MIXED, or None if
         none."""
         ...
 
     def keeps_bytes(self, inode: int, version: int) -> None:
-        """The kernel gets bytes of a file, or a listing, of this data version (or MIXED), which it
-        may keep."""
+        """Record that the kernel receives, and may cache, file data or a listing of this data
+        version (or MIXED)."""
         ...
 
     def forget_bytes(self, inode: int) -> None:
-        """Invalidate all bytes of a file."""
+        """Start to invalidate all pages of a file."""
         ...
 
     async def bytes_forgotten(self, inode: int) -> None:
-        """Return when that is done."""
+        """Wait until the pages of a file are invalidated."""
         ...
 
     def may_believe_names(self, directory: int, *, listed: bool = False) -> bool:
-        """The same for names in a directory. ``listed``: for many names, which the kernel would
-        look up next."""
+        """Whether the kernel may now cache names in a directory. ``listed``: they are the names of
+        a listing, which the kernel would look up next."""
         ...
 
     def forget(self, inodes: Iterable[int]) -> Awaitable[None] | None:
-        """Invalidate what the kernel has of these inodes: attributes, access lists, names in them.
-        It is done at once, or when what is returned was awaited."""
+        """Invalidate the attributes, ACLs and directory entries of these inodes. If an awaitable is
+        returned, the invalidation is complete only after it has been awaited."""
         ...
 
     def forget_all(self) -> None:
-        """The same for all inodes. What is on its way to the kernel is not waited for."""
+        """Invalidate the caches of all inodes, without waiting for replies in flight to the
+        kernel."""
         ...
 
     def doubt(self, names: Iterable[tuple[int, bytes]]) -> None:
-        """It is not known any more where these names lead, each in its directory."""
+        """Expire these (directory, name) pairs, whose inodes have become unknown."""
         ...
 
     def changing(self, inodes: Iterable[int]) -> None:
-        """This mount changes the attributes of these inodes, and others may see that before the
-        kernel does: the kernel has invalidated them when this returns."""
+        """Invalidate, before returning, the attributes of inodes that this mount is changing. Other
+        mounts may see the change before the kernel does."""
         ...
 
     def names_changed(self, directory: int) -> None:
-        """The attributes of a directory have changed with a name in it."""
+        """Report that a namespace change has changed the attributes of a directory."""
         ...
 
 

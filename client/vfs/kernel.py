@@ -1,4 +1,4 @@
-"""What the kernel caches of a mount, and how that is invalidated."""
+"""Tracks and invalidates what the kernel caches of a mount."""
 
 from collections.abc import Awaitable, Iterable
 
@@ -11,16 +11,16 @@ from .interface import MIXED, KernelCaches, LeasedCaches, Opened
 
 
 class Kernel:
-    """The kernel's caches, as soon as there is a driver."""
+    """The kernel's caches, once there is a driver."""
 
     def __init__(self, *, leases: bool) -> None:
-        """``leases``: the mode has them, so the kernel may cache under them."""
+        """``leases``: the mode has leases, so the kernel may cache under them."""
         self.caches: KernelCaches | None = None
         self._leases = leases
 
     @property
     def leased(self) -> LeasedCaches | None:
-        """The kernel's caches, if they are used under promises."""
+        """The kernel's caches, if they are used under leases."""
         return self.caches.leases if self._leases and self.caches is not None else None
 
     @property
@@ -29,12 +29,12 @@ class Kernel:
         return self.caches is not None and self.caches.reads_files
 
     def invalidate_attributes(self, inode: int) -> None:
-        """Invalidate the attributes of an inode, at once."""
+        """Invalidate the attributes of an inode immediately."""
         if self.caches is not None:
             self.caches.invalidate_inode(inode, attributes_only=True)
 
     async def invalidate_inode(self, inode: int) -> None:
-        """Return when the kernel has invalidated attributes and pages of an inode."""
+        """Invalidate the attributes and pages of an inode, and wait for completion."""
         if self.caches is not None:
             await self.caches.forget_inode(inode)
 
@@ -43,9 +43,9 @@ class Kernel:
     ) -> MaybeAwaitable[int]:
         """The reply to a write(2) that has appended ``length`` bytes at ``offset``.
 
-        The kernel assumes that they are at ``believed_end``, and asks for the file's size when it
-        is next read. If an invalidation comes between that query and its reply, the kernel ignores
-        the reply. So the invalidation is completed before the write is answered.
+        The kernel assumes that the data is at ``believed_end``, and requests the file's size at the
+        next read. It ignores the reply if an invalidation comes between that request and its reply.
+        So the invalidation is completed before the write is answered.
         """
         if offset == believed_end or self.caches is None:
             return length
@@ -56,14 +56,14 @@ class Kernel:
         return length
 
     def invalidate(self, inodes: Iterable[int]) -> Awaitable[None] | None:
-        """Invalidate what the kernel has of these inodes. It is done at once, or when what is
-        returned was awaited."""
+        """Invalidate what the kernel has cached for these inodes. If an awaitable is returned, the
+        invalidation is complete only after it has been awaited."""
         leased = self.leased
         return None if leased is None else leased.forget(inodes)
 
     def invalidate_all(self, paged: Iterable[File]) -> None:
-        """The same for all inodes, without waiting. ``paged``: open files whose pages the kernel
-        may have. It does not check attributes before splice(2) reads from those."""
+        """Invalidate the caches of all inodes, without waiting. ``paged`` are the open files whose
+        pages the kernel may have: splice(2) reads those without checking attributes."""
         leased = self.leased
         if leased is not None:
             leased.forget_all()
@@ -72,17 +72,17 @@ class Kernel:
 
 
 class KernelPages:
-    """The pages of files in the kernel's page cache, in modes with promises. Those of one file must
-    all be of its current data version, for read(2) and for splice(2)."""
+    """Tracks the kernel's page cache in modes with leases. All pages of a file must be of its
+    current data version, for read(2) and for splice(2)."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
         self._read_unpaged: set[int] = set()
-        """Open files that were read past the page cache, perhaps for a mapping: then the bytes are
-        in it all the same."""
+        """Open files that were read with direct I/O. If a read was for a mapping, its data is in
+        the page cache nevertheless."""
 
     def are_current(self, file: File) -> bool:
-        """Whether the kernel has pages of a file that is being opened, and all are of its
+        """Whether the kernel has pages of a file that is being opened, all of the current
         version."""
         leased = self._kernel.leased
         assert leased is not None
@@ -91,7 +91,7 @@ class KernelPages:
         return leased.bytes_version(file.inode) == file.version
 
     def filled(self, file: File) -> None:
-        """The kernel gets bytes of the file's current version."""
+        """Record that the kernel receives data of the file's current version."""
         leased = self._kernel.leased
         if leased is None:
             return
@@ -101,8 +101,8 @@ class KernelPages:
             self._read_unpaged.add(file.inode)
 
     def closed(self, file: File) -> None:
-        """What was read past the page cache may have been read for a mapping, and be in it: then
-        the version of the pages is not known."""
+        """Mark the version of a file's pages as unknown if it had direct reads, which may have
+        filled the page cache for a mapping."""
         if file.inode in self._read_unpaged:
             self._read_unpaged.remove(file.inode)
             leased = self._kernel.leased
@@ -110,7 +110,7 @@ class KernelPages:
                 leased.keeps_bytes(file.inode, MIXED)
 
     def invalidate_old(self, file: File) -> bool:
-        """Invalidate pages of another version; whether there are some."""
+        """Invalidate pages of another version. Returns whether there are any."""
         leased = self._kernel.leased
         if leased is None or leased.bytes_version(file.inode) in (None, file.version):
             return False
@@ -118,23 +118,22 @@ class KernelPages:
         return True
 
     def invalidate(self, file: File) -> None:
-        """Invalidate all pages: bytes have changed here, and the data version does not show that
-        yet."""
+        """Invalidate all pages, after a local change that the data version does not show yet."""
         leased = self._kernel.leased
         if leased is not None and leased.bytes_version(file.inode) is not None:
             leased.forget_bytes(file.inode)
 
     async def wait_invalidated(self, file: File) -> None:
-        """Return when pages are invalidated, but do not wait for those that wait for other clients:
-        read(2) does not use them, only a mapping and splice(2) do."""
+        """Wait, with a timeout, until the pages are invalidated. Pages that wait for other clients
+        can be left: only mappings and splice(2) use them, not read(2)."""
         leased = self._kernel.leased
         if leased is not None:
             with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / 1000):
                 await leased.bytes_forgotten(file.inode)
 
     def without_old(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
-        """The reply to an open(2): without pages of another version in the kernel, also for
-        splice(2)."""
+        """The reply to an open(2), once the kernel has no pages of another version for splice(2) to
+        read."""
         if opened.direct_io or not self.invalidate_old(file):
             return opened
         return self._when_invalidated(file, opened)

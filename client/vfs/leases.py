@@ -1,10 +1,9 @@
-"""Promises of the metaservers: how a mount gets them.
+"""Acquires leases from the metaservers.
 
-Reads and writes are linearizable (Herlihy and Wing 1990) by three rules. A read returns bytes that
-are promised from its beginning to its end. A write happens while the file is promised exclusively.
-And a recall is answered when nothing that began under the promise is in progress any more
-(`recalls.py`). A client without connection stops using its promises when the session's lease ends,
-which the metaserver waits for.
+Three rules make reads and writes linearizable (Herlihy and Wing 1990). A read returns data that is
+leased from its start to its end. A write happens under a write lease. A recall is answered only
+when everything that began under the lease has finished (`recalls.py`). A disconnected client stops
+using its leases when its session lease ends, and the metaserver waits for that.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ from ..servers.retry import ask_until
 from .metadata import LocalCopies, Metadata
 
 CONFIRMED_AT_ONCE_MAX = 16 * CONFIRMED_MAX
-"""At most so many inodes are confirmed: those that were used last."""
+"""At most this many inodes are revalidated: the most recently used."""
 
 
 class Leases:
-    """Gets them from the metaservers."""
+    """Acquires the leases and write leases of one mount."""
 
     def __init__(
         self,
@@ -41,9 +40,9 @@ class Leases:
         *,
         exist: bool,
     ) -> None:
-        """``exist``: the mode has promises. Otherwise none is asked for."""
+        """``exist``: the mode has leases. Otherwise none is requested."""
         self.unanswered: set[int] = set()
-        """Files with changes that were held exclusively when recalled, until the recall is
+        """Files that had changes and a write lease when they were recalled, until the recall is
         answered."""
         self._meta = meta
         self._metadata = metadata
@@ -52,10 +51,11 @@ class Leases:
         self._copies = copies
         self._exist = exist
         self._tried_scoped_on = 0
-        """The last connection on which a claim was repeated to get its scope."""
+        """The last connection on which a request for a write lease was repeated to get its
+        scope."""
 
     async def hold(self, file: File) -> None:
-        """Return when the file is promised. No other task runs between that and the return."""
+        """Acquire a lease on the file. No other task runs between the grant and the return."""
 
         async def ask() -> None:
             if file.inline is False:
@@ -66,9 +66,8 @@ class Leases:
         await ask_until(lambda: self._attributes.trusted(file.inode) is not None, ask)
 
     async def claim(self, file: File) -> None:
-        """Return when the file is promised exclusively, so that no other client may read or change
-        it. In modes without promises, return at once. No other task runs between that and the
-        return."""
+        """Acquire a write lease on the file, so that no other client may read or change it. Does
+        nothing in modes without leases. No other task runs between the grant and the return."""
         if not self._exist:
             return
         await ask_until(
@@ -77,26 +76,27 @@ class Leases:
         )
 
     async def ready_to_write(self, file: File) -> None:
-        """As ``claim``, when earlier changes were sent. The caller has ``file.appending``."""
+        """Send the file's deferred writes, then ``claim`` it. The caller holds
+        ``file.appending``."""
         if file.has_deferred:
             await self._reintegrator.flush()
         await self.claim(file)
 
     async def claim_again(self, file: File) -> None:
-        """As ``claim``, for bytes that were written under an exclusive promise. That promise lasts
-        until its recall is answered. A new one would come only after those who wait for that
-        answer.
+        """Like ``claim``, for data that was written under a write lease. That lease lasts until its
+        recall is answered, and a new one would queue behind the clients that wait for the answer.
 
-        The caller holds the file's lock. So with deferred writes it cannot get a new promise, which
-        comes only when they were sent: SESSION_EXPIRED."""
+        The caller holds the file's lock. With deferred writes it therefore cannot get a new lease,
+        which is granted only after they are sent, and this raises SESSION_EXPIRED.
+        """
         if file.inode in self.unanswered:
             return
         if file.has_deferred and not self._attributes.claimed(file.inode):
-            raise TideError(Code.SESSION_EXPIRED, f"inode {file.inode} is not held exclusively")
+            raise TideError(Code.SESSION_EXPIRED, f"no write lease on inode {file.inode}")
         await self.claim(file)
 
     async def _ask_attributes(self, inode: int) -> None:
-        """Ask once. While another client changes the inode, nothing is promised."""
+        """Request a lease once. None is granted while another client changes the inode."""
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
@@ -104,10 +104,10 @@ class Leases:
         await self._metadata.ask(inode, GetAttributes(inode), learn)
 
     async def ask_claim(self, inode: int) -> None:
-        """Ask once for an exclusive promise.
+        """Request a write lease once.
 
-        The first release refuses a request with more fields than it knows. So claims are ``scoped``
-        only after one has been ``limited``, and its repetition has shown that this helps.
+        Release 0.1 refuses a request with fields that it does not know. So requests are ``scoped``
+        only after a lease was ``limited``, and a scoped repetition has shown that this helps.
         """
         reintegrator = self._reintegrator
 
@@ -129,8 +129,8 @@ class Leases:
                 await self._metadata.ask(inode, Claim(inode, scoped=True), learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:
-        """In modes that keep whole files, renew the promises of known inodes, many at a time. Then
-        files whose copies are current are opened without a request."""
+        """In modes with a file cache, renew the leases of known inodes in batches, so that files
+        whose cached copies are current are opened without a request."""
         if self._copies is not None:
             nursery.start_soon(self._confirm, self._copies)
 
@@ -146,11 +146,11 @@ class Leases:
         for start in range(0, len(known), CONFIRMED_MAX):
             if connection != self._attributes.connection:
                 return  # there is a newer connection
-            with suppress(TideError):  # then each is asked for when it is used
+            with suppress(TideError):  # each lease is then requested on first use
                 await then(self._meta.start(Confirm(known[start : start + CONFIRMED_MAX])), learn)
 
     async def _ask_content(self, file: File) -> None:
-        """Ask for a promise together with the bytes, if these are in the inode."""
+        """Request a lease together with the data, if the data is inline."""
         held = self._metadata.version_held(file.inode)
 
         def learn(answer: tuple[Content, Buffer]) -> None:

@@ -1,9 +1,9 @@
-"""Changes that are made here first and sent to the servers soon after.
+"""Applies changes locally first, under write leases, and leaves them to the write-back log.
 
-This takes exclusive promises. A directory is claimed at the second change in it, and then
-everything in it that no other client uses. After that the next directories are claimed before the
-first change in them, if nobody else uses them: who removes a tree of small directories would
-otherwise wait for the servers in each. `client/modlog/reintegrate.py` sends the changes.
+A write lease on a directory is acquired at the second change in it, and then on every inode in it
+that no other client uses. After that, further unused directories are acquired before their first
+change; otherwise removing a tree of small directories would wait for the servers in each.
+`client/modlog/reintegrate.py` sends the changes.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ R = TypeVar("R", bound=Message)
 CLAIM_AGAIN_NS = CLAIM_AGAIN_MS * 10**6
 WANTED_MAX = 1_024
 ALONE_NS = 10**9
-"""If a directory was free so recently, the next one probably is, too."""
+"""If a directory was uncontended this recently, the next one probably is too."""
 CLAIMED_FIRST_MAX = 64
-"""So many inodes at most are claimed while a change waits."""
+"""The most write leases that are acquired while a change waits."""
 
 
 class LocalChanges:
-    """Decides which changes are made here first, and gets the exclusive promises for them."""
+    """Decides which changes are applied locally first, and acquires their write leases."""
 
     def __init__(
         self,
@@ -60,14 +60,16 @@ class LocalChanges:
         self._leases = leases
         self._reintegrator = reintegrator
         self._wanted: dict[int, int] = {}
-        """Directories that were changed, and the time from which on they may be claimed."""
+        """The directories that were changed, each with the earliest time to request a write
+        lease."""
         self._contents_wanted: dict[int, int] = {}
-        """The same for the contents of directories that are claimed already."""
+        """For directories under a write lease, the earliest time to request leases on their
+        contents."""
         self._alone_until_ns = 0
-        """Until then it is assumed that nobody else uses what is changed next."""
+        """Until this time, the next inodes to be changed are assumed to be uncontended."""
 
     def recalled(self, inode: int) -> None:
-        """Another client uses the inode: it is not claimed again for a moment."""
+        """Delay the next request for a write lease on an inode that another client uses."""
         if inode in self._wanted:
             self._wanted[inode] = self._clock.monotonic_ns() + CLAIM_AGAIN_NS
             self._alone_until_ns = 0
@@ -80,8 +82,8 @@ class LocalChanges:
         also: Sequence[int | Absence | None] = (),
         payload: Sequence[bytes] = (),
     ) -> T | Awaitable[Any]:
-        """Change ``inode``, and perhaps those in ``also``: here first if possible, otherwise on the
-        servers."""
+        """Change ``inode``, and perhaps the inodes in ``also``: locally first if possible,
+        otherwise on the servers."""
 
         def ask(_: object = None) -> Awaitable[Any]:
             return self._metadata.ask(inode, request, learn, also, payload)
@@ -94,21 +96,22 @@ class LocalChanges:
         return then(self._claim_free(free), change, ask) if free else change()
 
     def change_here(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
-        """Make a change here first. The reply, or None if that is not possible."""
+        """Apply a change locally first and return its reply; None if that is not possible."""
         reply = self._reintegrator.do(request, payload)
         if reply is None:
             self._want(getattr(request, "parent", 0))
         elif isinstance(request, MAKING):
             assert isinstance(reply, Entry)
             directory = self._attributes.get(reply.parent.inode)
-            assert directory is not None, "it is held exclusively"
+            assert directory is not None, "it is under a write lease"
             self._metadata.absorb(reply.attributes, leased=True)
             self._attributes.claim(reply.attributes.inode, directory.scope)
         return reply
 
     def _probably_free(self, request: Change[Any]) -> list[int]:
-        """What to claim before a change of a name, so that it can be made here: the directory, and
-        some of what is in it. Empty: nothing, or others may use it."""
+        """The inodes whose write leases would let a namespace change be applied locally: the
+        directory and some of its entries. Empty if none is needed, or if other clients may use
+        them."""
         if self._clock.monotonic_ns() >= self._alone_until_ns or not self._meta.is_linked:
             return []
         directory = getattr(request, "parent", 0)
@@ -121,8 +124,8 @@ class LocalChanges:
         )
 
     def _want(self, directory: int) -> None:
-        """A change in a directory had to be sent. At the second one, claim the directory; later,
-        what is in it."""
+        """Record that a change in a directory had to be sent. The second acquires a write lease on
+        the directory; later ones acquire write leases on its entries."""
         if not (directory and self._reintegrator.enabled and self._meta.is_linked):
             return
         now_ns = self._clock.monotonic_ns()
@@ -151,7 +154,7 @@ class LocalChanges:
             self._wanted[inode] = self._clock.monotonic_ns()
 
     async def _claim_all_in(self, directory: int) -> None:
-        """Claim the known inodes in a directory that no other client uses."""
+        """Acquire write leases on the known inodes in a directory that no other client uses."""
         wanted = list(islice(self._shared_in(directory), CONFIRMED_MAX))
         if wanted:
             with suppress(TideError):
@@ -159,7 +162,7 @@ class LocalChanges:
                     self._contents_wanted.pop(directory, None)  # there may be more
 
     def _shared_in(self, directory: int) -> Iterator[int]:
-        """The known inodes in a directory that are promised, but not exclusively."""
+        """The known inodes in a directory that have a lease but no write lease."""
         own = {directory, self._metadata.names.get(directory, b".."), None}
         return (
             inode
@@ -170,7 +173,8 @@ class LocalChanges:
         )
 
     def _claim_free(self, inodes: list[int]) -> Awaitable[bool]:
-        """Claim those of these inodes that no other client uses; whether there are any."""
+        """Acquire write leases on the inodes that no other client uses. Returns whether there are
+        any."""
 
         def learn(reply: Nodes) -> bool:
             claimed = reply.attributes if reply.leased else []

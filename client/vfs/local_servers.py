@@ -1,4 +1,4 @@
-"""Without servers: what a vfs uses of this machine's own answers (`client/coda/disconnected/`)."""
+"""The vfs's interface to the offline emulation of the servers (`client/coda/disconnected/`)."""
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -14,13 +14,13 @@ from ..servers.interface import HeldLocks
 
 
 class LocalServers(Protocol):
-    """This machine in place of the servers."""
+    """The local emulation of the servers."""
 
     locks: HeldLocks | None
-    """The locks that it takes over from the servers, and gives back."""
+    """The locks that the emulation takes over from the servers and later hands back."""
 
     write_back: WriteBack | None
-    """Told when this machine begins to answer, and when it ends."""
+    """Notified when the emulation starts and when it ends."""
 
     interrupted: Callable[[], None]
     """Called when the mount goes offline, comes back, or has lost its session."""
@@ -29,25 +29,25 @@ class LocalServers(Protocol):
 
     @property
     def emulates(self) -> bool:
-        """Whether this machine answers now."""
+        """Whether the emulation is answering requests."""
         ...
 
     def learn(self, request: Request[Any], reply: Message) -> None:
-        """The servers have carried out a change that was made here first, with this result."""
+        """Record the servers' result for a change that was applied locally first."""
         ...
 
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
-        """This machine keeps these changes, which were made here first. The first ones may have
-        been ``sent``. What the inodes are like after them."""
+        """Take over these changes from the write-back log. The first of them may have been
+        ``sent``. Returns the attributes of the inodes after the changes."""
         ...
 
     def check_reachable(self, what: str) -> None:
-        """NOT_CACHED while no server can be reached."""
+        """Raise NOT_CACHED if no server is reachable."""
         ...
 
     def needs_servers(self, what: str, *, publishes: bool = False) -> AbstractContextManager[None]:
-        """For work that needs the servers: NOT_CACHED as soon as the mount is disconnected.
-        ``publishes``: also when the session expires."""
+        """A context for work that needs the servers. Raises NOT_CACHED as soon as the mount goes
+        offline or, with ``publishes``, the session expires."""
         ...
 
     def store(
@@ -61,12 +61,15 @@ class LocalServers(Protocol):
         always: bool = False,
         was_sent: bool = False,
     ) -> Node | None:
-        """The bytes of a file are those of its newest container, until the servers have them.
-        ``base``: the version from which they were made. None: the servers can be reached, and
-        must get them. ``always``: they were asked, and cannot take them now.
-        ``was_sent``: they may have them already."""
+        """Log that a file's contents are those of its newest container, until the servers have
+        them.
+
+        ``base`` is the version on which they were made. Returns None if the servers are reachable
+        and must get the contents. ``always``: the servers were tried and cannot accept them now.
+        ``was_sent``: the servers may have them already.
+        """
         ...
 
     async def sync(self) -> None:
-        """All changes that were made here are on stable storage."""
+        """Put all offline changes on stable storage."""
         ...

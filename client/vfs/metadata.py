@@ -1,7 +1,7 @@
-"""Attributes, names, listings and access times of inodes, as far as they are known here.
+"""The cached attributes, names, listings and access times of inodes.
 
-All replies with attributes go through ``absorb``. It updates the attributes cache, the names of a
-directory and the bytes of a file together, so these never contradict each other.
+All replies with attributes go through ``absorb``. It updates the attribute cache, the names of a
+directory and the data of a file together, so that they never contradict each other.
 """
 
 from __future__ import annotations
@@ -59,12 +59,12 @@ _IN_DIRECTORY = (Create, CreateUnnamed, MakeDirectory, MakeSymlink, RemoveDirect
 
 
 class LocalCopies(Protocol):
-    """Copies of whole files on the local disk, in a mode that keeps them
-    (`client/wholefile/store.py`). Nothing in it waits."""
+    """The file cache on the local disk, in a mode that has one (`client/wholefile/store.py`). No
+    method waits."""
 
     @property
     def unwritten_bytes(self) -> int:
-        """Bytes that were written to them and that no server has."""
+        """The number of bytes written to cached files that no server has."""
         ...
 
     def merged(self, attributes: Attributes) -> Attributes:
@@ -72,7 +72,7 @@ class LocalCopies(Protocol):
         ...
 
     def is_old_open(self, inode: int, version: int) -> bool:
-        """Whether somebody has the file open with other content than the next open gets, if the
+        """Whether the file is open with contents other than those that the next open gets, if the
         servers have it at ``version``."""
         ...
 
@@ -81,16 +81,16 @@ class LocalCopies(Protocol):
         ...
 
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
-        """Keep this as the content of a file at this data version. Zeros follow it up to
-        ``size``."""
+        """Cache the contents of a file at this data version, padded with zeros to ``size``."""
         ...
 
     def outdate(self, inode: int) -> None:
-        """The newest copy may be out of date: only those who have it open go on using it."""
+        """Mark the newest copy as possibly outdated, so that only existing opens continue to use
+        it."""
         ...
 
     def inodes(self) -> list[int]:
-        """All files of which there is a copy."""
+        """The inodes of all cached files."""
         ...
 
     def lose_changes(self, inode: int) -> None:
@@ -98,13 +98,13 @@ class LocalCopies(Protocol):
         ...
 
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
-        """The file was removed: delete the copies that nobody has open. ``keeps_basis``: except
-        one that may shorten the fetch of a file that has replaced it."""
+        """Delete the copies of a removed file that are not open. With ``keeps_basis``, retain one
+        that may shorten the fetch of a file that has replaced it."""
         ...
 
 
 class Metadata:
-    """The metadata of one mount. Only methods that ask the servers wait."""
+    """The metadata caches of one mount. Only the methods that query the servers wait."""
 
     def __init__(
         self,
@@ -119,14 +119,15 @@ class Metadata:
     ) -> None:
         self.attributes = AttributesCache(clock, mode.attributes, lambda: meta.lease_until_ns)
         self.names = DentryCache()
-        """Its version of a directory is the latest one known here. The pages in ``listings`` and
-        the kernel's listing are valid only at that version. (There are three caches because each
-        has a limit of its own, and may have a directory that the others have evicted.)"""
+        """The dentry cache has the latest known version of each directory. The pages in
+        ``listings`` and the kernel's listing are valid only at that version. (There are three
+        caches because each has its own limit, and may have a directory that the others have
+        evicted.)"""
         self.listings = Listings()
         self.kernel_listings = KernelListings()
         self.readings = readings
         self.changed_elsewhere_ns = 0
-        """When a change of names by another mount was last noticed."""
+        """When a namespace change by another mount was last noticed."""
         self._meta = meta
         self._clock = clock
         self._mode = mode
@@ -138,16 +139,16 @@ class Metadata:
     # --- replies
 
     def absorb(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> None:
-        """Update everything with attributes from a server. ``own``: how many of our own changes led
-        to them. ``leased``: a promise came with them; only where a reply is received, before a
-        recall can be.
+        """Update all caches with attributes from a server.
 
-        (`client/file_io/commit.py` sees to how the bytes of a file follow our own Commit; ``own``
-        is about names and extended attributes.)
+        ``own`` is the number of this mount's changes that led to them. It concerns names and
+        extended attributes; `client/file_io/commit.py` handles file data after a Commit. ``leased``
+        means that they came with a lease. Set it only where the reply is received, before a recall
+        can arrive.
         """
         inode, is_directory = attributes.inode, attributes.kind is Kind.DIRECTORY
-        # If the kernel's attributes have expired, this may be the reply to its own query. It would
-        # ignore the reply if a notice came first.
+        # If the kernel's attributes have expired, this may be the reply to its own request, which
+        # it would ignore if a notification came first.
         believed = is_directory and self.attributes.trust_ms(inode) > 0
         if own:
             self._free_space.changed()
@@ -163,7 +164,7 @@ class Metadata:
                 self.attributes.distrust(inode)
             if self.names.see(inode, attributes.data_version, own=own):
                 self.changed_elsewhere_ns = cached.seen_ns
-                if believed:  # it compares the mtime with that of its listing
+                if believed:  # the kernel compares the mtime with that of its listing
                     self._kernel.invalidate_attributes(inode)
             elif attributes.change > change + own:
                 # Another client may have moved it, which does not change its data version.
@@ -177,7 +178,8 @@ class Metadata:
                 file.see(attributes)
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
-        """An inode was found in a directory. If it is one itself, that is its ``..``."""
+        """Record that an inode was found in a directory, which is its ``..`` if it is a
+        directory."""
         cached = self.attributes.peek(attributes.inode)
         if cached is not None:
             cached.parent = parent
@@ -185,8 +187,8 @@ class Metadata:
             self.names.put(attributes.inode, b"..", parent, attributes.data_version)
 
     def _kernel_is_behind(self, inode: int, is_directory: bool) -> None:
-        """Attributes have changed under a promise, so by an operation of this mount. The kernel may
-        have older ones, such as a time that the servers have since replaced."""
+        """Invalidate the kernel's attributes after this mount changed them under a lease. The
+        kernel may have older values, such as a time that the servers have since replaced."""
         leased = self._kernel.leased
         if leased is None:
             return
@@ -196,7 +198,7 @@ class Metadata:
             leased.changing((inode,))
 
     def version_held(self, inode: int) -> int:
-        """The data version of which all bytes are cached; 0: of none."""
+        """The data version at which the whole file is cached; 0 if it is not."""
         if self._copies is not None:
             return self._copies.version_held(inode)
         file = self._files.peek(inode)
@@ -205,15 +207,15 @@ class Metadata:
         return file.version if file.valid.covers(0, file.server_size) else 0
 
     def learn_content(self, file: File, reply: Content, content: Buffer, held: int) -> None:
-        """Cache the content of a file if it is in the inode and was not ``held`` already. (Of a
-        file with unsent changes the servers' content is out of date.)"""
+        """Cache the contents of a file if they are inline and not already ``held``. (For a file
+        with unsent changes, the servers' contents are outdated.)"""
         if reply.attributes.data_version != file.version:
             return
         if self._copies is None and file.has_deferred:
             return
         file.inline = reply.inline
         if self._mode.disconnects and reply.attributes.stored_bytes <= INLINE_MAX_BYTES:
-            # Without servers this machine says that no file is in its inode: it does not know.
+            # The offline emulation does not know which files are inline, and reports none as such.
             file.inline = reply.inline or None
         if not reply.inline or held == file.version:
             return
@@ -236,8 +238,8 @@ class Metadata:
     # --- what the kernel gets
 
     def known(self, attributes: Attributes, parent: int | None = None) -> Known:
-        """What the kernel gets: the newest attributes, local changes included, and for how long it
-        may cache them and the name in ``parent``."""
+        """The reply for the kernel: the newest attributes, including local changes, with the time
+        to live for them and for the name in ``parent``."""
         cached = self.attributes.get(attributes.inode)
         if cached is not None:
             return self.known_of(cached, parent)
@@ -245,7 +247,7 @@ class Metadata:
         return Known(self._shown(attributes), 0, self.name_trust_ms(parent, now_ns))
 
     def known_of(self, cached: Cached, parent: int | None = None) -> Known:
-        """The same for an entry of the cache."""
+        """The reply for the kernel, from an entry of the attribute cache."""
         now_ns = self._clock.monotonic_ns()
         name_trust_ms = 0 if parent is None else self.name_trust_ms(parent, now_ns)
         return Known(
@@ -275,13 +277,14 @@ class Metadata:
 
     @property
     def unwritten_bytes(self) -> int:
-        """Bytes that were written on this mount and that no server has."""
+        """The number of bytes written on this mount that no server has."""
         copied = 0 if self._copies is None else self._copies.unwritten_bytes
         return self._files.account.bytes + copied
 
     def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
-        """How long the kernel may cache attributes that it gets now. The kernel has one set of
-        attributes for an open file and for its name. Where these differ it must ask each time."""
+        """A function for how long the kernel may cache attributes that it receives now. The kernel
+        has one set of attributes for an open file and its name, so it may not cache them if these
+        differ."""
         kernel_timeout_ms = self.attributes.kernel_timeout_ms(now_ns)
         if not self._mode.leases:
             return kernel_timeout_ms
@@ -300,10 +303,11 @@ class Metadata:
         return believed_ms
 
     def _shown(self, attributes: Attributes) -> Attributes:
-        """The attributes with changes and reads of this mount that no server knows yet."""
+        """The attributes, including this mount's changes and atime updates that no server knows
+        yet."""
         inode = attributes.inode
-        # This is called often, and mostly no file has changes. (With write-through, changes are
-        # shown when they are committed.)
+        # This is a hot path, and usually no file has changes. (With write-through, changes become
+        # visible when they are committed.)
         if self._files.account.bytes and not self._mode.write_through:
             file = self._files.peek(inode)
             if file is not None and not file.has_deferred:
@@ -314,8 +318,8 @@ class Metadata:
         return attributes if self._copies is None else self._copies.merged(attributes)
 
     def name_trust_ms(self, parent: int | None, now_ns: int, *, listed: bool = False) -> int:
-        """How long the kernel may cache a name in ``parent`` that it gets now. ``listed``: it gets
-        many, which it would look up next."""
+        """How long the kernel may cache a name in ``parent`` that it receives now. ``listed``: the
+        name is part of a listing, whose names it would look up next."""
         if parent is None or self._mode.entries.ground is Ground.NEVER:
             return 0
         if self._mode.leases:
@@ -335,9 +339,9 @@ class Metadata:
         also: Sequence[int | Absence | None] = (),
         payload: Sequence[bytes] = (),
     ) -> Awaitable[U]:
-        """Send a request about ``inode`` and learn from the reply when it is received. A change may
-        also concern the inodes in ``also``, as far as they are known. If the inode is gone, forget
-        it."""
+        """Send a request about ``inode``, and pass the reply to ``learn`` as it is received.
+        ``also`` has the other inodes that a change affects, as far as known. A deleted inode is
+        dropped from the caches."""
         failed = self.failed_in if isinstance(request, _IN_DIRECTORY) else self.failed
         if not self._mode.leases or not isinstance(request, Change):
             return then(
@@ -349,7 +353,7 @@ class Metadata:
         return finally_(answer, ended)
 
     def fetch(self, inode: int) -> Awaitable[Known]:
-        """Ask the servers for the attributes of an inode."""
+        """Fetch the attributes of an inode from the servers."""
 
         def learn(reply: Node) -> Known:
             self.absorb(reply.attributes, leased=reply.leased)
@@ -358,17 +362,16 @@ class Metadata:
         return self.ask(inode, GetAttributes(inode), learn)
 
     def begin_change(self, inodes: Sequence[int]) -> Callable[[], None]:
-        """A change of these inodes is about to be sent. Other clients may see it before this mount
-        and its kernel do: so nothing that is cached of them is used until the returned function is
-        called."""
+        """Suspend the cached state of inodes whose change is about to be sent, until the returned
+        function is called. Other clients may see the change before this mount and its kernel do."""
         leased = self._kernel.leased
         if leased is not None:
             leased.changing(inodes)
         return self.attributes.begin_change(inodes)
 
     def not_as_believed(self, inodes: Sequence[int], lost: TideError | None) -> None:
-        """The servers have not carried out local changes as predicted: forget the inodes. ``lost``:
-        why one was refused."""
+        """Drop inodes whose local changes the servers did not apply as predicted. ``lost`` is the
+        error, if a change was refused."""
         self.forget(inodes)
         if self._copies is not None:
             for inode in inodes:
@@ -377,37 +380,39 @@ class Metadata:
             self._files.errors.add(inodes, lost)
 
     def forget(self, inodes: Sequence[int]) -> None:
-        """What is known of these inodes may be wrong, or at versions that do not count any more."""
+        """Drop the cached state of inodes, which may be wrong or have obsolete version numbers."""
         for inode in inodes:
             self.attributes.forget(inode)
             self.forget_names(inode)
             file = self._files.peek(inode)
-            if file is not None and not file.has_deferred:  # they are sent with their base version
+            # deferred writes need their base version
+            if file is not None and not file.has_deferred:
                 file.invalidate()
             self._kernel.invalidate_attributes(inode)
 
     def permissions_changed(self, attributes: Attributes) -> None:
-        """This mount may have changed the owner, mode or ACL of an inode. ``.snapshots`` has those
-        of its directory, and the servers recall nothing from the mount that makes a change."""
+        """Invalidate ``.snapshots`` after this mount may have changed its directory's owner, mode
+        or ACL. It shares these, and the servers recall nothing from the mount that makes a
+        change."""
         hidden = inode_in(DIRECTORY, attributes.inode)
         if attributes.kind is Kind.DIRECTORY and self.attributes.peek(hidden) is not None:
             self.forget([hidden])
 
     def failed_in(self, directory: int, error: TideError) -> None:
-        """A request about a name in a directory failed. If the directory was removed it is empty,
-        as on a local disk. (Where names are cached for a time, it may have been removed before the
-        caller looked it up. After STALE_HANDLE the kernel looks it up again, once.)"""
+        """Handle the failure of a request about a name in a directory. A removed directory counts
+        as empty, as on a local disk. (If names have a time to live, it may have been removed before
+        the caller looked it up. STALE_HANDLE then makes the kernel look it up again, once.)"""
         self.failed(directory, error)
         if error.code is Code.STALE_HANDLE and self._mode.entries.ground is not Ground.UNTIL:
             raise TideError(Code.NO_ENTRY, f"directory {directory} is gone")
 
     def failed(self, inode: int, error: TideError) -> None:
-        """A request about ``inode`` failed: update the caches with what the error says."""
+        """Update the caches from the error of a request about ``inode``."""
         if error.code is Code.STALE_HANDLE:
             self.attributes.lose(inode)
             self._gone(inode, keeps_basis=True)
         elif self.attributes.is_leased(inode):
-            return  # the cache was right, so the error says nothing new
+            return  # the cache was valid, so the error adds nothing
         elif error.code in (Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY):
             # The cached directory is out of date.
             if self.attributes.trust_ms(inode):
@@ -416,8 +421,8 @@ class Metadata:
             self.names.forget(inode)
 
     def forget_names(self, directory: int) -> None:
-        """Names in a directory may be wrong, and its version does not show that: forget them, and
-        do not let the kernel keep its listing."""
+        """Drop the names and listings of a directory, including the kernel's, when they may be
+        wrong although its version is unchanged."""
         self.names.forget(directory)
         self.listings.forget(directory)
         self.kernel_listings.forget(directory)
@@ -425,7 +430,7 @@ class Metadata:
     # --- removed and closed files
 
     def lost_name(self, attributes: Attributes) -> None:
-        """An inode has lost a name. Its attributes stay for those who have it open."""
+        """Record that an inode has lost a name. Its attributes remain cached for its open files."""
         self.absorb(attributes, own=True)
         if attributes.links == 0:
             if (file := self._files.peek(attributes.inode)) is not None:
@@ -439,7 +444,7 @@ class Metadata:
             self._copies.forget(inode, keeps_basis=keeps_basis)
 
     def closed(self, file: File) -> None:
-        """A file was closed. Forget it if nobody can open it again."""
+        """Drop a closed file from the caches if it cannot be opened again."""
         inode = file.inode
         if self.is_unlinked(inode):
             self._files.forget(inode)
@@ -447,14 +452,14 @@ class Metadata:
                 self._copies.forget(inode, keeps_basis=True)
 
     def is_unlinked(self, inode: int) -> bool:
-        """Whether the inode is known to have no name any more."""
+        """Whether the inode is known to have no name."""
         known = self.attributes.get(inode)
         return known is not None and known.attributes.links == 0
 
     # --- extended attributes
 
     def forget_xattr(self, inode: int, name: bytes) -> None:
-        """The server may have changed this value as a side effect."""
+        """Drop a cached value that the server may have changed as a side effect."""
         cached = self.attributes.get(inode)
         if cached is not None and cached.attributes.has_xattrs:
             cached.xattrs.pop(name, None)
@@ -463,8 +468,8 @@ class Metadata:
     # --- access times
 
     def was_read(self, inode: int) -> None:
-        """Note that an inode was read. Its atime is sent to the servers later. The kernel must ask
-        for it, as it may go on reading from its own pages."""
+        """Record that an inode was read. Its atime is sent to the servers later. The kernel's
+        attributes are invalidated, since it may continue to read from its own pages."""
         cached = self.attributes.get(inode)
         if cached is None or is_in_snapshot(inode):
             return
@@ -478,12 +483,12 @@ class Metadata:
             self._kernel.invalidate_attributes(inode)
 
     async def send_readings(self) -> None:
-        """Send the access times to the metaservers. Those that cannot be sent are dropped."""
+        """Send the atime updates to the metaservers. Updates that cannot be sent are dropped."""
         while batch := self.readings.take(READINGS_MAX, self._attributes_of):
             try:
                 await self._meta.call(NoteReadings(batch))
             except TideError as error:
-                log.debug("%d readings change no atime: %s", len(batch), error)
+                log.debug("%d atime updates are dropped: %s", len(batch), error)
                 continue
             for reading in batch:
                 cached = self.attributes.get(reading.inode)

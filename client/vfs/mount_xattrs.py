@@ -1,10 +1,10 @@
-"""What a mount says about itself, as extended attributes.
+"""Virtual extended attributes that report the state of a mount.
 
 They are neither stored nor listed, so that no copy of a file includes them.
 
     user.tidefs.fence   the newest token of the locks that this mount holds on the file
     user.tidefs.mode    the name of the mode in force (set: `directory_modes.py`)
-    user.tidefs.stats   what the mount has done so far (JSON, see `counters.py`)
+    user.tidefs.stats   the counters of the mount (JSON, see `counters.py`)
     user.tidefs.why     what the mount has cached of the file, and why it is valid (JSON)
 """
 
@@ -35,11 +35,11 @@ STATS_XATTR = b"user.tidefs.stats"
 WHY_XATTR = b"user.tidefs.why"
 
 APPLICATIONS = (LockKind.RANGE, LockKind.WHOLE)
-"""Kinds of locks that applications ask for. (The turn to append is a lock as well.)"""
+"""The kinds of locks that applications request, which excludes the append lock."""
 
 
 class MountXattrs:
-    """``values``: a function for each name, which gives the value for an inode."""
+    """The virtual attributes. ``values`` maps each name to a function from inode to value."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class MountXattrs:
         """What is cached of an inode; NO_ATTRIBUTE if nothing is."""
         cached = self._attributes.peek(inode)
         if cached is None:
-            raise TideError(Code.NO_ATTRIBUTE, f"nothing is known of inode {inode} here")
+            raise TideError(Code.NO_ATTRIBUTE, f"inode {inode} is not cached")
         return {
             "inode": inode,
             "mode": self._mode.name,
@@ -105,7 +105,7 @@ class MountXattrs:
         }
 
     def _without_servers(self, inode: int) -> dict[str, Any]:
-        """Whether the inode can be used without servers, in a mode that can do that."""
+        """Whether the inode is usable offline, in a mode that can work offline."""
         if self._overview is None or self._copies is None:
             return {}
         missing = self._overview.missing(inode, self._copies.version_held(inode))

@@ -1,7 +1,7 @@
-"""Names: lookup, create, link, remove, rename.
+"""Namespace operations: lookup, create, link, remove, rename.
 
-Each reply carries the directory as it is afterwards. So other names in it stay cached if only this
-mount has changed it.
+Each reply carries the directory's attributes after the operation. So the other names in it stay
+cached if only this mount has changed it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ DOTS = (b".", b"..")
 
 
 class Names:
-    """Looks names up, and changes them."""
+    """Looks up and changes directory entries."""
 
     def __init__(
         self,
@@ -90,12 +90,13 @@ class Names:
         )
 
     def _remembered(self, parent: int, name: bytes) -> MaybeAwaitable[Known] | None:
-        """The inode of a name, or NO_ENTRY, if the caches tell; None: they do not."""
+        """Look up a name in the caches. Raises NO_ENTRY for a negative entry; returns None on a
+        miss."""
         directory = self._attributes.trusted(parent)
         if directory is not None and self._mode.entries.ground is not Ground.NEVER:
             found = self._names.get(parent, name)
             if found is ABSENT and name in HIDDEN:
-                return None  # it is in no listing
+                return None  # hidden names appear in no listing
             if found is ABSENT and name not in DOTS:
                 if (
                     directory.seen_ns < self._metadata.changed_elsewhere_ns
@@ -110,15 +111,14 @@ class Names:
         return None
 
     def _hears_of(self, directory: Cached) -> bool:
-        """Whether the cached attributes of a directory can be used. One with another mode may have
-        been changed by this mount in that mode, which shows here only if attributes are
-        promised."""
+        """Whether the cached attributes of a directory can be used. If it has another mode, this
+        mount may have changed it in that mode, which only a lease would reveal."""
         return self._mode.leases or directory.attributes.caching == self._mode.name
 
     def _lookup_absent(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
-        """A name is cached as absent, but changes of another mount have been noticed since. Then
-        earlier changes of that mount must be seen, too: such as the objects of a git repository,
-        which are made before the branch that refers to them."""
+        """Revalidate a negative entry after changes by another mount were noticed. That mount's
+        earlier changes must be visible too, such as the objects of a git repository, which are
+        created before the branch that refers to them."""
 
         def learn(reply: Node) -> MaybeAwaitable[Known]:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
@@ -157,14 +157,14 @@ class Names:
         return self._metadata.known(reply.attributes, parent if is_right else None)
 
     def made(self, parent: int, name: bytes, reply: Entry) -> Known:
-        """Learn from the reply to an operation that has made this name."""
+        """Update the caches from the reply to an operation that created this name."""
         self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
         return self._learned(parent, name, reply)
 
     def forget(self, inodes: object) -> None:
-        """Lookups are not counted: the caches have limits of their own."""
+        """Do nothing. Lookups are not counted, since the caches have their own limits."""
 
-    # --- make
+    # --- create
 
     def mknod(
         self, parent: int, name: bytes, kind: Kind, mode: int, device: int, caller: Caller
@@ -271,8 +271,8 @@ class Names:
         )
 
     def _has_entries(self, parent: int, name: bytes) -> bool:
-        """Whether a directory is certainly not empty, because it and its parent are held
-        exclusively. (Programs that remove a tree try to remove each directory first.)"""
+        """Whether a directory is certainly not empty, which is known if it and its parent are under
+        write leases. (Programs that remove a tree try to remove each directory first.)"""
         view = self._exclusive
         found = None if view.attributes(parent) is None else view.lookup(parent, name)
         there = view.attributes(found) if isinstance(found, int) else None

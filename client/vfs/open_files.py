@@ -1,8 +1,8 @@
-"""Open files and directories, and whether the metaservers know that they are open.
+"""Tracks open files and directories, and whether the metaservers know that they are open.
 
-A file under a promise is opened without a request. Nobody can remove its last name before the
-promise is recalled. So the metaservers are told that the file is open when it is recalled, or
-before this mount removes the name.
+A leased file is opened without a request, since no other client can remove its last name before the
+lease is recalled. The open is announced to the metaservers on a recall, or before this mount
+removes the name.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ T = TypeVar("T")
 
 class OpenFile:
     """An open file description: one open(2). ``lost``: locks on the file were lost while it was
-    open, so its processes may rely on locks that others hold. ``mappable``: it may be mapped, and
-    pages written back. ``paged``: the kernel caches what it reads."""
+    open, so its processes may rely on locks that others hold. ``mappable``: it may be mapped and
+    have pages written back. ``paged``: the kernel caches the data read through it."""
 
     __slots__ = (
         *("append", "file", "lost", "mappable", "paged"),
@@ -55,20 +55,20 @@ class OpenFile:
         file.mappable += mappable
         self.paged = paged
         file.paged += paged
-        self.unseen = unseen  # reading changes no atime (O_NOATIME)
-        self.read_at_change = -1  # the ``change`` of the file when it was last read through this
+        self.unseen = unseen  # reads do not update the atime (O_NOATIME)
+        self.read_at_change = -1  # the file's ``change`` at the last read through this handle
         self.read_ahead = ReadAhead()
 
     def close(self) -> None:
-        """It was closed."""
+        """Remove this open file from the file's counts."""
         self.file.mappable -= self.mappable
         self.file.paged -= self.paged
 
     def written_by(self, owner: int | None) -> None:
-        """A process writes. Which one it is matters only where a close publishes."""
+        """Record the writing process. This matters only in modes where a close publishes."""
 
     def check_not_lost(self) -> None:
-        """EIO if locks were lost while it was open."""
+        """Raise EIO if locks were lost while the file was open."""
         if self.lost:
             raise TideError(
                 Code.DEVICE_ERROR,
@@ -80,10 +80,9 @@ class OpenFile:
 class OpenDirectory:
     """One opendir(3), and its ``stream``.
 
-    ``asked``: the directory's version as opendir got it from the servers, until the first page is
-    read; 0: none. ``cached``: the kernel adds what it gets here to its listing. ``read``: it got
-    something. ``attributes``: those at the time of the open. ``ahead``: the page after the last one
-    that was fetched.
+    ``asked``: the version that opendir fetched from the servers, until the first page is read; else
+    0. ``cached``: the kernel adds the entries read through this handle to its listing. ``read``:
+    the kernel has read some. ``attributes``: as of the open. ``ahead``: the prefetched next page.
     """
 
     __slots__ = ("ahead", "asked", "attributes", "cached", "inode", "read", "stream")
@@ -102,7 +101,7 @@ H = TypeVar("H")
 
 
 class Handles(Generic[H]):
-    """What is open, by number. No number is used twice."""
+    """Open objects by handle. No handle is used twice."""
 
     def __init__(self) -> None:
         self._open: dict[int, H] = {}
@@ -118,7 +117,7 @@ class Handles(Generic[H]):
         return list(self._open.values())
 
     def get(self, handle: int) -> H:
-        """What has this number; STALE_HANDLE when it is not open."""
+        """The object with this handle. Raises STALE_HANDLE if it is not open."""
         opened = self._open.get(handle)
         if opened is None:
             raise TideError(Code.STALE_HANDLE, f"handle {handle} is not open")
@@ -138,7 +137,7 @@ class HandleTables:
         self.directories: Handles[OpenDirectory] = Handles()
 
     def on(self, inodes: Collection[int]) -> list[OpenFile | OpenDirectory]:
-        """All that are open on one of these inodes."""
+        """The files and directories that are open on any of these inodes."""
         files = [one for one in self.files.all() if one.file.inode in inodes]
         return files + [one for one in self.directories.all() if one.inode in inodes]
 
@@ -155,15 +154,15 @@ class OpenFiles:
         *,
         leases: bool,
     ) -> None:
-        """``leases``: files may be opened under a promise."""
+        """``leases``: files may be opened under a lease."""
         self.handles = tables.files
         self.directories = tables.directories
         self.unannounced: set[int] = set()
-        """Inodes that are open under a promise, without the knowledge of the metaservers."""
+        """Inodes that are open under a lease, without the knowledge of the metaservers."""
         self.closing = InProgress()
-        """Inodes of which an open file with locks is being closed. The kernel does not wait for the
-        last close(2), with which flock(2) and open-file-description locks end. A process that
-        closes a file and locks it again must not conflict with its own old lock: so new locks wait
+        """Inodes for which an open file with locks is being closed. The kernel does not wait for
+        the last close(2), which ends flock(2) and open-file-description locks. A process that
+        closes a file and locks it again must not conflict with its own old lock, so new locks wait
         for these closes."""
         self._announcing = InProgress()
         self._meta = meta
@@ -172,7 +171,7 @@ class OpenFiles:
         self._leases = leases
 
     def usable(self, handle: int) -> OpenFile:
-        """The open file with this number; EIO if locks on it were lost."""
+        """The open file with this handle. Raises EIO if locks on it were lost."""
         opened = self.handles.get(handle)
         opened.check_not_lost()
         return opened
@@ -180,7 +179,7 @@ class OpenFiles:
     # --- opening and closing
 
     def open_leased(self, inode: int) -> File | None:
-        """Open a file under its promise. None: there is no promise."""
+        """Open a file under its lease. Returns None if there is no lease."""
         if not self._leases:
             return None
         cached = self._metadata.attributes.trusted(inode)
@@ -196,7 +195,7 @@ class OpenFiles:
         return file
 
     def open_answered(self, reply: Content) -> File:
-        """Open a file for which the servers have carried out an Open."""
+        """Open a file for which the servers have executed an Open."""
         attributes = reply.attributes
         inode = attributes.inode
         self._meta.opened(inode)
@@ -211,7 +210,7 @@ class OpenFiles:
         return self._opened(attributes)
 
     def open_made(self, attributes: Attributes, *, here: bool = False) -> File:
-        """Open a file that the same call has made. ``here``: no server knows it yet."""
+        """Open a file that the same call has created. ``here``: no server knows it yet."""
         self._meta.opened(attributes.inode)
         if here:
             self.unannounced.add(attributes.inode)
@@ -237,8 +236,8 @@ class OpenFiles:
         self._metadata.closed(file)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
-        """Inodes that no server knows yet have got other numbers. Open files go on working; names
-        are looked up again."""
+        """Renumber inodes that no server knows yet. Open files continue to work; names are looked
+        up again."""
         for directory in self.directories.all():
             directory.inode = numbers.get(directory.inode, directory.inode)
         for old, new in numbers.items():
@@ -260,8 +259,8 @@ class OpenFiles:
         *,
         closes: bool = False,
     ) -> MaybeAwaitable[None]:
-        """Wait for ``flushing``, then raise what was lost of ``what`` before, if ``opened`` has not
-        reported it yet."""
+        """Wait for ``flushing``, then raise any earlier write-back error of ``what`` that
+        ``opened`` has not reported yet."""
         errors = self._files.errors
         if flushing is None and not errors:
             return None
@@ -271,11 +270,11 @@ class OpenFiles:
             lambda error: errors.reported(what.inode, opened, error),
         )
 
-    # --- telling the metaservers
+    # --- announcing opens to the metaservers
 
     async def announce(self, inodes: Iterable[int]) -> None:
-        """Tell the metaservers which of these are open, as far as they do not know. One at a time:
-        a file may be closed meanwhile."""
+        """Announce the unannounced opens among these inodes. They are announced one at a time,
+        since a file may be closed meanwhile."""
         for inode in list(inodes):
             if inode in self.unannounced:
                 self._announcing.begins(inode)
@@ -290,15 +289,15 @@ class OpenFiles:
         try:
             await self._meta.start_exchange(Open(inode, 0))
         except TideError as error:
-            log.warning("inode %d is open here, which cannot be told: %s", inode, error)
+            log.warning("the open of inode %d cannot be reported to the servers: %s", inode, error)
         finally:
             self._meta.released(inode)
 
     def announced_before(
         self, names: Sequence[tuple[int, bytes]], do: Callable[[], MaybeAwaitable[T]]
     ) -> MaybeAwaitable[T]:
-        """Call ``do``, which may remove the last name of the files that have these names, when the
-        metaservers know that those are open. Otherwise they would delete the files."""
+        """Call ``do``, which may remove these names, once the metaservers know which of the named
+        files are open. Otherwise removing a last name would delete an open file."""
         if self._announcing:
             return self._when_announced(names, do)
         if not self.unannounced:
@@ -318,7 +317,7 @@ class OpenFiles:
         return await settled(self.announced_before(names, do))
 
     def announced(self, inodes: Collection[int]) -> Awaitable[None] | None:
-        """Wait until the metaservers were told of these inodes; None: none is being announced."""
+        """Wait for announcements of these inodes in progress. Returns None if there are none."""
         if all(self._announcing.is_none(inode) for inode in inodes):
             return None
         return self._wait_announced(inodes)

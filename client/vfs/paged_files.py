@@ -1,6 +1,6 @@
-"""Files in pieces: bytes that were read or written are cached in memory.
+"""File data cached in memory, block by block, as it is read or written.
 
-The fields of the mode decide what close and fsync guarantee, and when other clients see a write.
+The fields of the mode determine what close and fsync guarantee, and when other clients see a write.
 """
 
 from __future__ import annotations
@@ -63,14 +63,14 @@ class PagedFiles:
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[Opened]:
-        """With O_TRUNC the file is empty when this returns. Its times change also if it was empty
-        before (open(3p)): ninja(1) relies on that."""
+        """Open a file, truncating it for O_TRUNC. The truncation updates the times even of an empty
+        file (open(3p)), which ninja(1) relies on."""
         opened = self._handle(file, flags)
         kills = kill_privileges and self._privileges.may_exist(file.inode)
         if flags & os.O_TRUNC:
             return self._truncate(file, opened, kills=kills)
         if opened.keep_cache and flags & os.O_ACCMODE != os.O_WRONLY and not flags & os.O_NOATIME:
-            # The kernel has the pages: reads will not come here.
+            # The kernel has the pages, so the client will not see the reads.
             self._metadata.was_read(file.inode)
         return self._kernel_pages.without_old(file, opened)
 
@@ -147,8 +147,8 @@ class PagedFiles:
         return self._write_now(file, offset, data)
 
     async def _write_through(self, file: File, offset: int, data: Buffer) -> int:
-        """Return when the bytes are committed; or, if the file is held exclusively, when they are
-        in the modification log."""
+        """Write, and wait until the data is committed or, under a write lease, in the write-back
+        log."""
         await self._writer.wait_space(len(data))
         async with file.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
@@ -163,10 +163,10 @@ class PagedFiles:
         return len(data)
 
     def _append(self, file: File, believed_end: int, data: Buffer) -> MaybeAwaitable[int]:
-        """``believed_end``: see ``Kernel.appended``."""
+        """Append to a file. See ``Kernel.appended`` for ``believed_end``."""
         end = file.size
         if self._reintegrator.is_new(file.inode) and self._deferred_writes.write(file, end, data):
-            # Nobody else can append.
+            # No other client can append.
             return self._kernel.appended(file, believed_end, end, len(data))
         offset = self._appender.append_now(file, data)
         if offset is None:
@@ -186,7 +186,7 @@ class PagedFiles:
         if not file.needs_flush or file.has_deferred:
             return None
         if self._metadata.is_unlinked(file.inode):
-            return None  # nobody can open it again
+            return None  # it cannot be opened again
         return self._flush(opened, sync=False)
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
@@ -203,7 +203,8 @@ class PagedFiles:
     def _after_push(
         self, opened: OpenFile, data_only: bool, is_synced: bool
     ) -> MaybeAwaitable[None]:
-        """If the bytes are on stable storage, at most their Commit is left to do."""
+        """Continue an fsync after a synced push. If the data is on stable storage, at most its
+        Commit remains."""
         if not is_synced:
             return self._flush(opened, sync=True)
         if data_only and self._reintegrator.is_prepared(opened.file.inode):
@@ -222,8 +223,8 @@ class PagedFiles:
         opened.file.error_reported = True
 
     async def _sync_in_place(self, opened: OpenFile) -> None:
-        """See `in_place_sync.py`. This is enough only if the servers are still prepared
-        afterwards."""
+        """Sync without a Commit (`in_place_sync.py`). That suffices only if the servers are still
+        prepared afterwards."""
         file = opened.file
         try:
             if await self._writer.overwrite(file) and self._reintegrator.is_prepared(file.inode):
@@ -250,7 +251,7 @@ class PagedFiles:
         return None
 
     async def _write_out(self, file: File, start: int, end: int) -> None:
-        """Commit a write of this range. If that fails, drop the bytes and raise the error."""
+        """Commit a write of this range. On failure, drop the data and raise the error."""
         try:
             await self._writer.flush(file)
         except TideError:
@@ -261,8 +262,8 @@ class PagedFiles:
                 file.drop_clean(start, end, keep_unsynced=True)
 
     async def _settle(self, file: File) -> None:
-        """Return or raise when all writes have reached the servers, or never will. If some are
-        dropped, all who have the file open get the error."""
+        """Wait until all writes have reached the servers, or raise if they never will. If writes
+        are dropped, every open file gets the error."""
         try:
             await self._writer.write_back(file)
         except TideError as error:
@@ -274,7 +275,7 @@ class PagedFiles:
     # --- ranges
 
     async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
-        """No space is reserved."""
+        """Check that the space is free, without reserving it, and extend the file."""
         file = opened.file
         known = self._attributes.get(file.inode)
         stored_bytes = 0 if known is None else known.attributes.stored_bytes
@@ -306,7 +307,7 @@ class PagedFiles:
 
     async def _seek(self, file: File, offset: int, whence: int) -> int:
         if file.mappable or self._mode.direct_io:
-            # Bytes that were changed through a mapping are data, too, and only the kernel has them.
+            # Changes made through a mapping count as data too, and only the kernel has them.
             await self._kernel.invalidate_inode(file.inode)
         return await self._holes.seek(file, offset, whence)
 
@@ -365,7 +366,7 @@ class PagedFiles:
     # --- the mount
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Flush files that have been dirty for long."""
+        """Start the task that flushes files that have been dirty for long."""
         nursery.start_soon(self._writer.flush_forever)
 
     async def close(self) -> list[TideError]:
@@ -385,5 +386,5 @@ class PagedFiles:
 
 
 def _is_synced(file: File) -> bool:
-    """Whether all its bytes are committed and on stable storage."""
+    """Whether all data of a file is committed and on stable storage."""
     return not (file.needs_flush or file.unsynced or file.sync_all)

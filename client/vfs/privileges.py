@@ -12,7 +12,7 @@ from .xattrs import ExtendedAttributes
 
 
 class Privileges:
-    """Finds and removes them."""
+    """Detects and removes the privileges of files."""
 
     def __init__(self, metadata: Metadata, xattrs: ExtendedAttributes, kernel: Kernel) -> None:
         self._metadata = metadata
@@ -21,7 +21,7 @@ class Privileges:
         self._kernel = kernel
 
     def may_exist(self, inode: int) -> bool:
-        """Whether a file may have privileges, as far as is known here. The kernel asks for their
+        """Whether a file may have privileges, according to the cache. The kernel requests their
         removal with nearly every write by a process without CAP_FSETID."""
         cached = self._attributes.get(inode)
         if cached is None:
@@ -33,7 +33,7 @@ class Privileges:
         return not is_known or cached.xattrs.get(CAPABILITY) is not None
 
     async def kill(self, inode: int) -> None:
-        """Remove them, if there are any."""
+        """Remove the privileges of a file, if it has any."""
         known = await self._metadata.fetch(inode)
         mode = known.attributes.mode
         if acl.without_privileges(mode) == mode and not await self._has_xattr(inode, CAPABILITY):

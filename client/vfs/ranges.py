@@ -15,7 +15,7 @@ ZERO_RANGE = 0x10
 
 
 class Ranges:
-    """Checks the arguments. The rest depends on the mode."""
+    """Validates the arguments of range operations, and passes them to the mode's implementation."""
 
     def __init__(self, open_files: OpenFiles, contents: FileContents) -> None:
         self._open_files = open_files
@@ -24,7 +24,7 @@ class Ranges:
     # --- fallocate
 
     def fallocate(self, handle: int, mode: int, offset: int, length: int) -> MaybeAwaitable[None]:
-        """fallocate(2). NOT_SUPPORTED: COLLAPSE_RANGE, INSERT_RANGE, UNSHARE_RANGE."""
+        """fallocate(2). Raises NOT_SUPPORTED for COLLAPSE_RANGE, INSERT_RANGE and UNSHARE_RANGE."""
         opened = self._open_files.usable(handle)
         end = offset + length
         if offset < 0 or length < 1:
@@ -42,7 +42,7 @@ class Ranges:
     # --- lseek
 
     def lseek(self, handle: int, offset: int, whence: int) -> MaybeAwaitable[int]:
-        """SEEK_DATA and SEEK_HOLE of lseek(2). NO_SUCH_POSITION."""
+        """SEEK_DATA and SEEK_HOLE of lseek(2). May raise NO_SUCH_POSITION."""
         opened = self._open_files.usable(handle)
         if whence not in (os.SEEK_DATA, os.SEEK_HOLE):
             raise TideError(Code.INVALID, f"lseek with whence {whence}")
@@ -55,7 +55,7 @@ class Ranges:
     def copy_file_range(
         self, source: int, source_offset: int, target: int, target_offset: int, length: int
     ) -> MaybeAwaitable[int]:
-        """copy_file_range(2) by cloning chunks. NOT_SUPPORTED lets the kernel copy the bytes."""
+        """copy_file_range(2) by cloning chunks. After NOT_SUPPORTED the kernel copies the data."""
         opened = self._open_files.usable(source), self._open_files.usable(target)
         if min(source_offset, target_offset, length) < 0:
             raise TideError(Code.INVALID, f"copying {length} bytes at {source_offset}")

@@ -1,7 +1,6 @@
-"""Recalls: promises end, for some inodes or, on a new connection, for all.
+"""Handles recalls: ends the leases of some inodes or, on a new connection, of all.
 
-A recall is answered when nothing that began under the promise is in progress any more: see
-`leases.py`.
+A recall is answered only when everything that began under the lease has finished: see `leases.py`.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ log = logging.getLogger(__name__)
 
 
 class Recalls:
-    """Gives promises back."""
+    """Returns the leases of one mount."""
 
     def __init__(
         self,
@@ -53,11 +52,11 @@ class Recalls:
         self._reintegrator = reintegrator
         self._writer = writer
         self._kept: list[int] = []
-        """Inodes that stay promised exclusively on a new connection."""
+        """The inodes whose write leases are reclaimed on a new connection."""
 
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """The promises of these inodes end now. What is returned ends when nothing that began under
-        them is in progress; None: nothing is."""
+        """End the leases of these inodes. The returned awaitable completes when everything that
+        began under them has finished; None means that it already has."""
         busy = []
         known_here_only = BUDGETS in inodes and self._reintegrator.give_up_budgets()
         known_here_only = known_here_only or self._may_lead_to_deletions(inodes)
@@ -68,8 +67,8 @@ class Recalls:
             if file is not None and file.modified and self._attributes.owned(inode):
                 self._leases.unanswered.add(inode)
             self._attributes.recall(inode)
-            # Changes whose session has expired have no promise. They wait for a new one, which they
-            # get only after the recall was answered: so they are not waited for here.
+            # Changes whose session has expired have no lease. They wait for a new one, which is
+            # granted only after the recall is answered, so the recall must not wait for them.
             is_written = inode in self._leases.unanswered
             is_unannounced = inode in self._open_files.unannounced
             if file is not None and (file.reading or is_written or is_unannounced):
@@ -82,9 +81,9 @@ class Recalls:
         return forgotten
 
     def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
-        """Whether one of the inodes may be a directory above a deletion in the log. The trash
-        records the names and permissions that these have when the deletion arrives, so it must
-        arrive before another client changes them."""
+        """Whether one of the inodes may be a directory above a deletion in the write-back log. The
+        trash records the names and permissions that those directories have when the deletion
+        arrives, so it must arrive before another client changes them."""
         return self._reintegrator.has_deletions() and any(
             known is None or known.attributes.kind is Kind.DIRECTORY
             for known in map(self._attributes.peek, inodes)
@@ -111,8 +110,8 @@ class Recalls:
                 await one
 
     async def _send_changes(self) -> None:
-        """Send the modification log. While the servers cannot take it, as when a metaserver's disk
-        is full, the recall is not answered: otherwise other clients would miss the changes."""
+        """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
+        is full, the recall is not answered: other clients would otherwise miss the changes."""
         connection, said = self._attributes.connection, ""
         while connection == self._attributes.connection:
             try:
@@ -120,22 +119,23 @@ class Recalls:
             except TideError as error:
                 if said != str(error):
                     said = str(error)
-                    log.warning("what is recalled cannot be told yet: %s", error)
+                    log.warning("a recall waits for changes that cannot be sent yet: %s", error)
                 await trio.sleep(WRITE_BACK_MS / 1000)
             else:
                 return
 
     def downgrade(self, locked: Iterable[int]) -> list[int]:
-        """Only what is open, ``locked`` or not sent yet stays promised exclusively; its inodes."""
+        """Downgrade all write leases except those of inodes that are open, ``locked`` or have
+        unsent changes. Returns those inodes."""
         kept = {*self._files.in_use(), *self._reintegrator.held(), *locked}
         self._attributes.downgrade(kept)
         return sorted(kept)
 
     def keep(self, locked: Iterable[int]) -> list[int]:
-        """The session is about to be resumed on a new connection. Other clients may get promises
-        from then on, so those of this mount end. Inodes with changes that must not be seen in part
-        stay promised exclusively, even if their recall is not answered yet. So do files in
-        ``locked``. The inodes that stay promised."""
+        """End the leases before the session is resumed on a new connection, after which other
+        clients may be granted leases. Returns the inodes whose write leases are reclaimed: those in
+        ``locked``, and those with changes that must not be seen in part, even if their recall is
+        still unanswered."""
         written = [
             file.inode
             for file in self._files.modified()
@@ -150,9 +150,9 @@ class Recalls:
         self._kernel.invalidate_all(self._files.paged())
 
     def recall_all(self, *, resumed: bool) -> None:
-        """There is a new connection, or a new session. All promises end, except those that were
-        kept when the session was ``resumed``. (The metaservers were told which files are open,
-        except those that were opened meanwhile.)"""
+        """End all leases on a new connection or session, except those reclaimed when the session
+        was ``resumed``. (The metaservers know which files are open, except for files opened
+        meanwhile.)"""
         if not resumed:
             self._reintegrator.not_alone()
         self._keep_only(self._kept if resumed else ())

@@ -1,4 +1,4 @@
-"""rename(2) out of the trash: the servers link the deleted inodes again, and copy nothing.
+"""rename(2) out of the trash: the servers relink the deleted inodes without copying.
 
 A directory takes one request for each batch of its entries, so its restoration is not atomic. After
 an error or a crash each file is either restored or still in the trash.
@@ -17,11 +17,11 @@ from .kernel import Kernel
 from .metadata import Metadata
 
 _COPY_INSTEAD = (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED, Code.WRONG_ROLE)
-"""The answers of servers that cannot restore. After EXDEV mv(1) copies."""
+"""The errors of servers that cannot restore. They become EXDEV, after which mv(1) copies."""
 
 
 class Restoring:
-    """That of one mount."""
+    """Restores files from the trash for one mount."""
 
     def __init__(self, meta: MetaServers, metadata: Metadata, kernel: Kernel) -> None:
         self._meta = meta
@@ -35,7 +35,7 @@ class Restoring:
             if restored.attributes.kind is Kind.DIRECTORY:
                 await self._fill(request.parent, request.name, restored)
         finally:
-            # The kernel moves its entry, which leads into the trash; after an error it keeps the
+            # The kernel moves its dentry, which leads into the trash. After an error it caches the
             # new name as absent.
             if (leased := self._kernel.leased) is not None:
                 leased.doubt([(request.new_parent, request.new_name)])
@@ -60,7 +60,7 @@ class Restoring:
             raise
 
     async def _fill(self, parent: int, name: bytes, restored: Restored) -> None:
-        """Restore the entries of a directory and of all below it, then remove the empty ones from
+        """Restore the entries of a directory recursively, then remove the emptied directories from
         the trash."""
         directories = [(parent, name, restored.source)]
         for _, _, source in directories:  # the list grows

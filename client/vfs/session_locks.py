@@ -1,8 +1,9 @@
-"""The locks of this mount's session, and what they mean for the bytes of files.
+"""The locks of this mount's session, and their effect on file data.
 
-While the session holds a lock on a file, only that session may change it, and its writes carry the
-lock's fencing token (Chubby section 2.4). If the session expires, other clients may get the lock
-and change the file. So files that were open on a lost lock fail with EIO from then on.
+While the session holds a lock on a file, this mount changes the file only in that session, and its
+writes carry the lock's fencing token (Chubby section 2.4). If the session expires, other clients
+may get the lock and change the file. So files that were open when a lock was lost fail with EIO
+from then on.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ log = logging.getLogger(__name__)
 
 
 class SessionLocks:
-    """``manager``: the lock manager. ``appender``: uses locks as turns to append."""
+    """The locks of one session. ``manager`` is the lock manager; ``appender`` uses the append
+    lock."""
 
     def __init__(
         self,
@@ -73,16 +75,16 @@ class SessionLocks:
         )
 
     def _claim_number(self, inode: int) -> int:
-        """The exclusive promise under which locks can be kept here (`client/locks/cached.py`); 0:
-        none. With whole files on the local disk, releasing a lock publishes what was written, so it
-        cannot wait."""
+        """The number of the write lease under which locks can be cached (`client/locks/cached.py`);
+        0 if none. With a file cache, releasing a lock publishes the writes, so it cannot be
+        deferred."""
         return 0 if self._mode.sessions else self._attributes.claim_number(inode)
 
     async def lock_granted(self, file: File, answer: LockAnswer) -> None:
-        """A lock was granted. Its last holder may have changed the file."""
+        """Update a file after a lock was granted, since its previous holder may have changed it."""
         self._metadata.absorb(answer.attributes)
         if answer.after_loss:
-            # The last holder may still be alive: keep it from writing to these chunks.
+            # The previous holder may still be alive: fence it off from these chunks.
             await self._writer.pusher.grant_anew(file)
 
     def _changed(self, inode: int) -> None:
@@ -96,29 +98,29 @@ class SessionLocks:
     # --- the session
 
     def in_doubt(self, file: File) -> bool:
-        """Whether locks on the file may have been lost without notice: no server has answered for
-        the length of the session's lease."""
+        """Whether locks on the file may have been lost unnoticed, because no server has responded
+        for the length of the session lease."""
         return (
             file.locked_in is not None and self._clock.monotonic_ns() >= self._meta.lease_until_ns
         )
 
     def expired(self, session: int) -> None:
-        """The session has expired, with all its locks."""
+        """Handle the expiry of the session, with all its locks."""
         if self._mode.write_through:
             self._lose_writes(session)
         self.manager.expired(session)
 
     def _lose_writes(self, session: int) -> None:
-        """It is not known whether a write(2) in progress was carried out. Sending it again could
-        overwrite what other clients have written since."""
+        """Fail the write(2) calls in progress, which are in doubt. Resending one could overwrite
+        what other clients have written since."""
         for file in self._files.modified():
             if file.has_deferred:
-                continue  # the modification log checks for changes by others
+                continue  # the write-back log checks for changes by other clients
             detail = f"inode {file.inode}: session {session} ended while it was being written"
             self._writer.lose(file, TideError(Code.DEVICE_ERROR, detail))
 
     def _lost(self, locked: set[int], turns: set[int]) -> None:
-        """Locks were lost: drop what was written under them."""
+        """Drop the writes that were made under lost locks."""
         if self._copies is not None:
             for inode in locked:
                 self._copies.lose_changes(inode)
@@ -126,14 +128,14 @@ class SessionLocks:
             opened.lost = opened.lost or opened.file.inode in locked
         for inode in locked | turns:
             error = TideError(
-                Code.DEVICE_ERROR, f"inode {inode}: this mount's session expired, and its locks"
+                Code.DEVICE_ERROR, f"inode {inode}: this mount's session expired with its locks"
             )
             file = self._files.peek(inode)
             if file is not None and inode in locked:
                 self._writer.lose(file, error, reported=True)
             self.appender.lose(inode, error)
 
-    # --- a mount that works without servers for a while (HeldLocks)
+    # --- locks while the mount is offline (HeldLocks)
 
     def held(self) -> list[SetLock]:
         return self.manager.requests()
@@ -149,16 +151,17 @@ class SessionLocks:
                 self._nursery.start_soon(self._grant_anew, file)
 
     async def _grant_anew(self, file: File) -> None:
-        """A session that held the lock has expired: probably an earlier one of this mount."""
+        """Get new write grants after a session that held the lock has expired, probably an earlier
+        session of this mount."""
         try:
             await self._writer.pusher.grant_anew(file)
         except TideError as error:
             log.warning("inode %d, which is locked here: %s", file.inode, error)
 
-    # --- locks that are released here, and not yet on the servers (`client/locks/cached.py`)
+    # --- locks that are released locally, but not yet on the servers (`client/locks/cached.py`)
 
     def kept_claims(self) -> list[int]:
-        """Files with such locks that are promised exclusively: the promise must last."""
+        """The files with unreported lock releases and a write lease, which must be retained."""
         return [inode for inode in self.manager.released if self._attributes.owned(inode)]
 
     def recalled(self, inodes: Iterable[int]) -> Awaitable[None] | None:
@@ -172,4 +175,4 @@ class SessionLocks:
             try:
                 await self.manager.report_released(inode)
             except TideError as error:
-                log.warning("what is unlocked of inode %d cannot be told: %s", inode, error)
+                log.warning("the released locks of inode %d cannot be reported: %s", inode, error)

@@ -1,13 +1,13 @@
 """Relays ``tidefs snapshot`` to the leader, for users who can reach only the mount.
 
-The kernel names the directory and the caller, so a command can forge neither. The attributes are
-neither stored nor listed, and each value is a ``Relayed``.
+The kernel identifies the directory and the caller, so a command can forge neither. The attributes
+are neither stored nor listed, and each value is a ``Relayed``.
 
     user.tidefs.snapshots.AFTER    a page of the directory's snapshots
     user.tidefs.volumes            the roots of all volumes
     system.tidefs.snapshots.TOKEN  set: submit a change; get: send it, and return the reply
 
-The kernel lets only those get a ``user.`` attribute who may read the directory. It checks nothing
+The kernel requires read permission on the directory to get a ``user.`` attribute. It checks nothing
 for ``system.``, so an owner needs no write permission; the leader compares caller and owner.
 
 A change takes two calls, because setxattr(2) returns no reply and holds the directory's lock, which
@@ -43,7 +43,7 @@ TIMEOUT_S = 30
 REQUEST_MAX_BYTES = 1_024
 SUBMITTED_PER_USER_MAX = 128
 SUBMITTED_MAX = 4_096
-"""Beyond these numbers the oldest submitted change is forgotten."""
+"""Beyond these limits, the oldest submitted change is dropped."""
 
 _PREFIXES = (REQUEST_XATTR, LIST_XATTR)
 _CHANGES = {kind.METHOD: kind for kind in get_args(OwnerChange)}
@@ -52,14 +52,15 @@ _DIGITS_MAX = 18
 
 @dataclass
 class _Submitted:
-    """``reply`` is kept, because a caller with too small a buffer asks again."""
+    """A submitted change. ``reply`` is retained, since a caller with too small a buffer asks
+    again."""
 
     request: OwnerChange
     reply: bytes | None = None
 
 
 class SnapshotXattrs:
-    """Those of one vfs."""
+    """The snapshot attributes of one vfs."""
 
     def __init__(self, meta: MetaServers, local: LocalServers | None) -> None:
         self._meta = meta
@@ -72,7 +73,7 @@ class SnapshotXattrs:
         return name.startswith(_PREFIXES) or name == VOLUMES_XATTR
 
     def submit(self, inode: int, name: bytes, value: bytes, uid: int) -> None:
-        """Remember a change of the user ``uid``. ``value``: its method and fields."""
+        """Store a change by the user ``uid``. ``value`` has its method and fields."""
         request = replace(_parsed(value), inode=inode, uid=uid)
         own = [key for key, one in self._submitted.items() if one.request.uid == uid]
         if len(own) >= SUBMITTED_PER_USER_MAX:

@@ -33,7 +33,8 @@ _OFFLINE = "the mount is offline, or is sending its offline changes: try again w
 
 
 class TreeSizeXattrs:
-    """``values``: a function for each name, which gives the value for an inode."""
+    """The recursive size attributes. ``values`` maps each name to a function from inode to
+    value."""
 
     def __init__(
         self,
@@ -60,7 +61,8 @@ class TreeSizeXattrs:
         return b"%d" % getattr(await self._totals(inode), field)
 
     async def _summary(self, inode: int) -> bytes:
-        """An errno cannot tell the reasons apart, so the value has the reason."""
+        """All totals as JSON, or the reason why they are unavailable, which an errno cannot
+        convey."""
         try:
             totals = await self._totals(inode)
         except TideError as error:
@@ -90,8 +92,8 @@ class TreeSizeXattrs:
         return replace(totals, exact=totals.exact and is_all_sent)
 
     async def _send_changes(self) -> bool:
-        """Returns False if some cannot be stored. Their writers get the error, and a full volume
-        can still be measured."""
+        """Send all changes. Returns False if some cannot be stored: their writers get the error, so
+        that a full volume can still be measured."""
         is_all_sent = True
         await self._reintegrator.flush()
         for file in [] if self._publishes_on_close else self._files.modified():

@@ -1,7 +1,7 @@
-"""Knows which directories a program lists next that walks through a tree.
+"""Predicts which directories a program that walks a tree will list next.
 
-Such a program lists a directory, then one in it, and so on, and each listing is a round trip. So as
-soon as it has gone down once, the next ones are fetched ahead, several at a time. Nothing here
+Such a program lists a directory, then a subdirectory, and so on, and each listing is a round trip.
+Once it has descended one level, the next listings are prefetched, several at a time. Nothing here
 waits.
 """
 
@@ -13,23 +13,23 @@ from ..cache.listings import Listings, Page
 from .directory_streams import PageAhead
 
 AHEAD_MAX = 8
-"""So many listings are fetched ahead."""
+"""The number of listings that are prefetched at a time."""
 LEVELS_MAX = 64
-"""Of so many directories it is known what is in them and was not listed yet."""
+"""The number of directories whose unlisted subdirectories are tracked."""
 
 
 class TreeWalks:
-    """Those of one mount. ``coming``: the listings that are being fetched ahead."""
+    """The tree walks of one mount. ``coming`` has the listings that are being prefetched."""
 
     def __init__(self, names: DentryCache, listings: Listings) -> None:
         self.coming: dict[int, PageAhead] = {}
         self._names = names
         self._listings = listings
         self._left: OrderedDict[int, deque[int]] = OrderedDict()
-        """By directory: those in it that were not listed yet."""
+        """For each directory, the subdirectories that have not been listed yet."""
 
     def listed(self, directory: int, page: Page) -> list[int]:
-        """A program has listed a directory, which begins with this page. Which ones to fetch."""
+        """Record a listing that begins with this page, and return the directories to prefetch."""
         below = (
             entry.attributes.inode
             for entry in page.entries
@@ -41,7 +41,7 @@ class TreeWalks:
             self._left.popitem(last=False)
         above = self._names.get(directory, b"..")
         if not isinstance(above, int) or above not in self._left:
-            return []  # it may look at this one only
+            return []  # the program may list only this directory
         self._left.move_to_end(above)
         return [*self._next(directory), *self._next(above)]
 

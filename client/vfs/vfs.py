@@ -1,25 +1,24 @@
 """The vfs: POSIX operations on top of caches and servers, for one mount in one mode.
 
-It implements ``FileSystem`` of `client/vfs/interface.py`. What the caches can answer is answered at
-once; everything else is an awaitable. Each operation belongs to one part:
+It implements ``FileSystem`` of `client/vfs/interface.py`. Operations that the caches can answer
+return immediately; all others return an awaitable. Each operation belongs to one component:
 
-    names         lookup, make, link, remove, rename
+    names         lookup, create, link, remove, rename
     directories   opendir, readdir
     attributes    getattr, setattr
-    xattrs        extended attributes, access lists, the mode of a directory
+    xattrs        extended attributes, ACLs, the mode of a directory
     free_space    statfs
     files         open, create, read, write, flush, fsync, release
     ranges        fallocate, lseek, copy_file_range
     file_locks    flock, fcntl
 
-`core.py` puts together what these parts use. `file_contents.py` says what a mode adds.
+`core.py` assembles what these components use. `file_contents.py` defines what a mode adds.
 
-Concurrency. All state belongs to the tasks of one trio loop. A method without ``async`` runs
-without interruption. During an await of a method with ``async``, other tasks may write, truncate or
-commit the file, or find that another client has changed it. So the method reads again what it
-relies on, or holds the file's ``lock`` (see `client/file_io/writeback.py`). All replies enter the
-caches in one place (`client/vfs/metadata.py`), which ignores those that are older than what is
-known.
+Concurrency: all state belongs to the tasks of one trio loop. A method without ``async`` runs
+without interruption. While an ``async`` method awaits, other tasks may write, truncate or commit
+the file, or find that another client has changed it. So the method rereads what it relies on, or
+holds the file's ``lock`` (see `client/file_io/writeback.py`). All replies enter the caches through
+`client/vfs/metadata.py`, which ignores replies older than the cached state.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ log = logging.getLogger(__name__)
 
 class Vfs:
     """The file system of one mount: implements ``FileSystem`` and ``SessionEvents``. The methods of
-    the parts are bound once, so that a call costs nothing more. The parts hear of what happens to
-    the session in the order that is written here."""
+    the components are bound once, so that delegation costs nothing. This class fixes the order in
+    which the components receive session events."""
 
     def __init__(self, core: Core, contents: FileContents) -> None:
-        """``contents`` was made for the same ``core``."""
+        """``contents`` must have been created for the same ``core``."""
         self.core = core
         self.contents = contents
         self.counters = core.meta.counters
@@ -81,7 +80,7 @@ class Vfs:
 
     @property
     def kernel(self) -> KernelCaches | None:
-        """The driver's side of the kernel's caches. Set as soon as there is a driver."""
+        """The driver's interface to the kernel's caches. Set once there is a driver."""
         return self.core.kernel.caches
 
     @kernel.setter
@@ -90,7 +89,7 @@ class Vfs:
 
     @property
     def unwritten_bytes(self) -> int:
-        """Bytes that were written on this mount and that no server has."""
+        """The number of bytes written on this mount that no server has."""
         return self.core.metadata.unwritten_bytes
 
     # --- the mount
@@ -105,51 +104,51 @@ class Vfs:
                 await self.core.metadata.send_readings()
 
     async def close(self) -> None:
-        """Before the mount ends: write everything back.
+        """Write everything back, before the mount ends.
 
-        Raises the first error if something could not be stored, or could not be stored earlier and
-        no application has heard of it.
+        Raises the first error if data could not be stored, including earlier errors that no
+        application has seen.
         """
         failures = await self.contents.close()
         failures = self.core.files.errors.take_unreported() + failures
         with trio.move_on_after(READINGS_AT_END_MS / 1000):
             await self.core.metadata.send_readings()
         for failure in failures:
-            log.warning("not everything that was written here is stored: %s", failure)
+            log.warning("some writes to this mount could not be stored: %s", failure)
         if failures:
             raise failures[0]
 
     # --- the session
 
     def claims(self) -> list[int]:
-        """The session is about to be resumed on a new connection. It keeps the exclusive promises
-        of inodes with changes that must not be seen in part."""
+        """Before the session is resumed on a new connection, return the write leases to reclaim:
+        those of inodes with changes that must not be seen in part."""
         return self.core.recalls.keep(self.core.locks.kept_claims())
 
     def linked(self) -> None:
-        """There is a new connection. First the promises of the old one end. Then the locks ask for
-        grants that were missed."""
+        """Handle a new connection: end the leases of the old one, then query for missed lock
+        grants."""
         self.core.recalls.recall_all(resumed=True)
         self.core.locks.manager.linked()
 
     def expired(self, session: int) -> None:
-        """The session has expired. First its promises end. Then changes are dropped that must not
-        be made in another session. The locks are last."""
+        """Handle the expiry of the session: end its leases, then drop the changes that must not be
+        made in another session, and finally its locks."""
         self.core.recalls.recall_all(resumed=False)
         self.core.locks.expired(session)
 
     def granted(self, notice: LocksGranted) -> None:
-        """Locks that were waited for are granted."""
+        """Handle the grant of locks that were waited for."""
         self.core.locks.manager.granted(notice)
 
     def downgraded(self) -> list[int]:
-        """Exclusive promises become shared ones; the inodes of those that are in use, and stay."""
+        """Downgrade write leases to shared leases. Returns the inodes whose write leases are in use
+        and are retained."""
         return self.core.recalls.downgrade(self.core.locks.kept_claims())
 
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """The promises of these inodes end now. Before the recall is answered, the servers hear in
-        this order of locks that were released, of what was done under the promises, and of files
-        that are open."""
+        """End the leases of these inodes. Before the recall is answered, the servers receive, in
+        this order, the lock releases, the changes made under the leases, and the open files."""
         letting_go = self.core.recalls.recalled(inodes)
         unlocking = self.core.locks.recalled(inodes)
         announcing = self.core.open_files.announced(inodes)

@@ -1,4 +1,4 @@
-"""Extended attributes, access lists included: getxattr, listxattr, setxattr, removexattr."""
+"""Extended attributes, including ACLs: getxattr, listxattr, setxattr, removexattr."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .snapshot_xattrs import SnapshotXattrs
 
 
 class ExtendedAttributes:
-    """Attributes that the servers store, and those that only the mount has."""
+    """The extended attributes that the servers store, and the virtual attributes of the mount."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class ExtendedAttributes:
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, own=True)
             if name in acl.NAMES:
-                # The server does not store a list that says no more than the mode.
+                # The server does not store an ACL that is equivalent to the mode.
                 self._metadata.forget_xattr(inode, name)
                 self._metadata.permissions_changed(reply.attributes)
             else:
@@ -120,7 +120,9 @@ class ExtendedAttributes:
 
     def _check_may_change(self, name: bytes) -> None:
         if name in self._mount_xattrs.values or self._snapshots.has(name):
-            raise TideError(Code.NOT_PERMITTED, f"{name!r} is told by the mount, and cannot be set")
+            raise TideError(
+                Code.NOT_PERMITTED, f"{name!r} is a virtual attribute and cannot be set"
+            )
 
     def _change_of(self, inode: int) -> int:
         cached = self._attributes.get(inode)

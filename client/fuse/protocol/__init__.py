@@ -1,14 +1,13 @@
-"""The kernel's FUSE protocol, pure: the messages, not their transport.
+"""The messages of the kernel's FUSE protocol, without their transport. Pure.
 
-    opcodes       numbers of requests and notifications, flags
-    structures    the layouts in <linux/fuse.h>, each compiled once
-    negotiation   INIT: what both sides can do
-    requests      bytes from the kernel to values; MalformedRequestError
-    replies       values to bytes for the kernel
-    listing       readdir's buffers
-    notices       messages that are no replies
+    opcodes.py       numbers of requests and notifications, flags
+    structures.py    the layouts in <linux/fuse.h>, each compiled once
+    negotiation.py   INIT: the features that both sides support
+    requests.py      decodes requests; MalformedRequestError
+    replies.py       encodes replies
+    listing.py       the buffers of readdir
+    notices.py       encodes notifications
 
-The names are those of <linux/fuse.h>, version 7.45, without their prefix. All numbers are in the
-byte order of the machine. Nothing here has a state: there is one reader, and each message is
-complete in itself.
+The names are those of <linux/fuse.h>, version 7.45, without their prefix. All numbers are in native
+byte order. The package is stateless: there is one reader, and each message is self-contained.
 """

@@ -22,10 +22,11 @@ _put_plain = s.DIRENT.pack_into
 
 
 class Listing:
-    """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``space_bytes``. ``mode``: the
-    number of the caching mode.
+    """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``space_bytes``. ``mode`` is
+    the number of the consistency mode.
 
-    ``inodes``: those of which the kernel counts a lookup. ``names``: those that it may cache.
+    ``inodes`` lists the inodes for which the kernel counts a lookup, and ``names`` the names that
+    it may cache.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class Listing:
         return memoryview(self._buffer)[: self._used]
 
     def add_dot(self, name: bytes, inode: int, cookie: int) -> bool:
-        """Add ``.`` or ``..``, with the inode number only; whether it fitted."""
+        """Add ``.`` or ``..``, with only the inode number. Returns whether it fitted."""
         start, d_ino = self._used, self._numbering(inode)
         if self._plus:
             end = start + PLUS_BYTES + 8

@@ -17,7 +17,7 @@ MESSAGE_MAX_BYTES = WRITE_MAX_BYTES + 4 * KIB
 """The kernel refuses to write into a buffer that could not hold its largest request."""
 
 BACKGROUND_MAX = 64
-"""How many requests such as read-ahead may be in flight: each may wait for the network."""
+"""The limit on background requests such as read-ahead, each of which may wait for the network."""
 CONGESTED_FROM = 48
 
 NEEDED = (
@@ -46,17 +46,17 @@ WANTED = (
     | InitFlag.HAS_EXPIRE_ONLY
     | InitFlag.DIRECT_IO_ALLOW_MMAP
 )
-"""Not WRITEBACK_CACHE: with it the kernel decides how long a file is, but other clients change
-files too. Not READDIRPLUS_AUTO: most programs that list a directory want the attributes, which cost
-nothing here."""
+"""WRITEBACK_CACHE is omitted: it makes the kernel the authority on file size, but other clients
+change files too. READDIRPLUS_AUTO is omitted: most programs that list a directory want the
+attributes, which cost nothing extra."""
 
 
 class DisagreementError(Exception):
-    """This kernel cannot do what the driver needs; the text says what, and what helps."""
+    """The kernel lacks a feature that the driver needs. The message gives cause and remedy."""
 
 
 class Agreement(NamedTuple):
-    """What was negotiated. ``minor``: the version of the kernel, for people."""
+    """The result of the negotiation. ``minor`` is the kernel's protocol version, for messages."""
 
     minor: int
     flags: InitFlag
@@ -72,7 +72,7 @@ def agree(
     *,
     lends: bool = False,
 ) -> Agreement:
-    """The reply to the fields of fuse_init_in. ``lends``: offer FUSE passthrough.
+    """Negotiate from the fields of fuse_init_in. ``lends`` offers FUSE passthrough. Raises
     DisagreementError."""
     if major != MAJOR or minor < MINOR_MIN:
         raise DisagreementError(
@@ -92,14 +92,14 @@ _KNOWN = int(InitFlag(~0)) & ((1 << 63) - 1)
 
 def _too_old(reason: str) -> str:
     return (
-        f"this kernel is too old for the driver of our own ({reason}): use Linux 5.13 or later,"
+        f"this kernel is too old for the built-in driver ({reason}): use Linux 5.13 or later,"
         " or mount with -o driver=pyfuse3"
     )
 
 
 def init_reply(unique: int, agreement: Agreement, page_bytes: int = PAGESIZE) -> bytes:
-    """struct fuse_init_out. Only max_pages limits a READ, in pages of the kernel: some have 16 or
-    64 KiB (fs/fuse/file.c, fuse_direct_io)."""
+    """Encode struct fuse_init_out. Only max_pages limits a READ. It counts kernel pages, which are
+    16 or 64 KiB on some systems (fs/fuse/file.c, fuse_direct_io)."""
     flags = int(agreement.flags)
     return s.INIT_REPLY.pack(
         s.INIT_REPLY.size,

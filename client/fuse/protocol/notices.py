@@ -1,6 +1,6 @@
-"""Notices to the kernel (enum fuse_notify_code).
+"""Encodes notifications to the kernel (enum fuse_notify_code).
 
-They look like replies to request number 0, with the kind of notice in place of the errno.
+They look like replies to request 0, with the notification code in place of the errno.
 """
 
 from struct import Struct
@@ -11,18 +11,18 @@ from .opcodes import EXPIRE_ONLY, ROOT_NODE, Notification
 _NO_REQUEST = 0
 _INODE = Struct("=Q")
 _INODE_AT = s.OUT_HEADER.size
-"""Where a notice has its inode or directory."""
+"""The offset of the inode or directory in a notification."""
 
 
 def forget_attributes(inode: int) -> bytes:
-    """Forget the attributes and ACLs of an inode, but not its pages (struct
+    """Invalidate the attributes and ACLs of an inode, but not its pages (struct
     fuse_notify_inval_inode_out with a negative offset)."""
     return _inval_inode(inode, -1, 0)
 
 
 def forget_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
-    """Forget the attributes of an inode, and its pages from ``offset`` on; with ``length``, only
-    those of that range."""
+    """Invalidate the attributes of an inode and its pages from ``offset`` on; with ``length``, only
+    the pages of that range."""
     return _inval_inode(inode, offset, length)
 
 
@@ -32,13 +32,14 @@ def _inval_inode(inode: int, offset: int, length: int) -> bytes:
 
 
 def forget_name(parent: int, name: bytes) -> bytes:
-    """Forget a name (struct fuse_notify_inval_entry_out). Everything that is mounted there, or
-    below, is unmounted."""
+    """Invalidate a name (struct fuse_notify_inval_entry_out). This unmounts everything that is
+    mounted on or below it."""
     return _inval_entry(parent, name, 0)
 
 
 def doubt_name(parent: int, name: bytes) -> bytes:
-    """Look up a name again before it is used, and keep its inode if that is still the same."""
+    """Expire a name: the kernel looks it up before its next use, and keeps the inode if
+    unchanged."""
     return _inval_entry(parent, name, EXPIRE_ONLY)
 
 
@@ -49,15 +50,16 @@ def _inval_entry(parent: int, name: bytes, flags: int) -> bytes:
 
 
 def for_root(notice: bytes, root: int) -> bytes:
-    """The same notice for a mount whose root is the inode ``root``, which the kernel numbers 1."""
+    """Rewrite a notification for a mount whose root, node 1 to the kernel, is the inode
+    ``root``."""
     return about(notice, ROOT_NODE) if inode_of(notice) == root else notice
 
 
 def inode_of(notice: bytes) -> int:
-    """The inode or directory of a notice, or of a reply about a name."""
+    """The inode or directory of a notification or an entry reply."""
     return int(_INODE.unpack_from(notice, _INODE_AT)[0])
 
 
 def about(notice: bytes, inode: int) -> bytes:
-    """The same message for another inode."""
+    """Rewrite a message to refer to another inode."""
     return notice[:_INODE_AT] + _INODE.pack(inode) + notice[_INODE_AT + _INODE.size :]

@@ -60,7 +60,7 @@ class Opcode(IntEnum):
 
 
 class Notification(IntEnum):
-    """enum fuse_notify_code: the kinds of notices."""
+    """enum fuse_notify_code: the kinds of notifications."""
 
     INVAL_INODE = 2
     INVAL_ENTRY = 3
@@ -125,12 +125,13 @@ class OpenReplyFlag(IntFlag):
     PASSTHROUGH = 1 << 7
 
 
-# Single flags of requests, by the field they stand in.
+# Individual request flags, each with the field that contains it.
 GETATTR_FH = 1 << 0  # fuse_getattr_in.getattr_flags
 LK_FLOCK = 1 << 0  # fuse_lk_in.lk_flags
-READ_LOCKOWNER = 1 << 1  # fuse_read_in.read_flags: past the pages, so it says who reads
+READ_LOCKOWNER = 1 << 1  # fuse_read_in.read_flags: bypasses the page cache, so it names the reader
 WRITE_CACHE = 1 << 0  # fuse_write_in.write_flags: pages of a mapping, through any open file
-WRITE_LOCKOWNER = 1 << 1  # fuse_write_in.write_flags: past the pages, so it says who writes
+# fuse_write_in.write_flags: bypasses the page cache, so it names the writer
+WRITE_LOCKOWNER = 1 << 1
 WRITE_KILL_SUIDGID = 1 << 2  # fuse_write_in.write_flags
 OPEN_KILL_SUIDGID = 1 << 0  # fuse_open_in.open_flags, fuse_create_in.open_flags
 RELEASE_FLOCK_UNLOCK = 1 << 1  # fuse_release_in.release_flags
@@ -142,7 +143,7 @@ EXPIRE_ONLY = 1 << 0  # fuse_notify_inval_entry_out.flags
 F_RDLCK = 0
 F_WRLCK = 1
 F_UNLCK = 2
-OFFSET_MAX = (1 << 63) - 1  # fuse_file_lock.end of a lock that has none
+OFFSET_MAX = (1 << 63) - 1  # fuse_file_lock.end of an unbounded lock
 
 ROOT_NODE = 1
 """The kernel's number of the inode at the mount point (FUSE_ROOT_ID)."""

@@ -1,7 +1,7 @@
-"""Values to bytes for the kernel: the replies to single requests.
+"""Encodes the replies to FUSE requests.
 
-Each function gives one whole message, its header included, as the kernel wants it in one write;
-only a reply that carries a payload is two buffers, so that the payload is not copied.
+Each function returns a whole message, including its header, since the kernel requires a single
+write. Only a reply with a payload consists of two buffers, so that the payload is not copied.
 """
 
 from ....fs.attributes import SECTOR_BYTES, Attributes
@@ -46,7 +46,7 @@ def failed(unique: int, number: int) -> bytes:
 
 
 def with_payload(unique: int, payload: Buffer) -> list[Buffer]:
-    """READ, READLINK, GETXATTR, LISTXATTR, READDIR: bytes as they are."""
+    """READ, READLINK, GETXATTR, LISTXATTR, READDIR: the raw payload."""
     return [_out_header(OUT_BYTES + len(payload), 0, unique), payload]
 
 
@@ -57,7 +57,7 @@ def attr_fields(attributes: Attributes, numbering: Numbering = st_ino_of) -> tup
     return (
         inode if inode < LIVE_END else numbering(inode),
         size,
-        -(-(stored if stored < size else size) // SECTOR_BYTES),  # blocks_of, without the call
+        -(-(stored if stored < size else size) // SECTOR_BYTES),  # blocks_of, inlined
         atime // NS_PER_S,
         mtime // NS_PER_S,
         ctime // NS_PER_S,
@@ -86,7 +86,7 @@ def entry_fields(known: Known, numbering: Numbering = st_ino_of) -> tuple[int, .
         attributes_ms // MS_PER_S,
         entry_ms % MS_PER_S * NS_PER_MS,
         attributes_ms % MS_PER_S * NS_PER_MS,
-        # From here on attr_fields again: a listing of thousands is a tenth faster without the call.
+        # attr_fields, inlined: that makes a listing of thousands of entries a tenth faster.
         inode if inode < LIVE_END else numbering(inode),
         size,
         -(-(stored if stored < size else size) // SECTOR_BYTES),
@@ -165,7 +165,7 @@ def offset(unique: int, value: int) -> bytes:
 
 
 def lock(unique: int, found: LockRange | None) -> bytes:
-    """GETLK: struct fuse_lk_out. The kernel's ``end`` is the last byte, ours the one after it."""
+    """GETLK: struct fuse_lk_out. The kernel's ``end`` is inclusive; a LockRange's is exclusive."""
     if found is None:
         fields = (0, 0, F_UNLCK, 0)
     else:

@@ -1,7 +1,7 @@
-"""Bytes from the kernel to values.
+"""Decodes FUSE requests.
 
-A message is at the start of a longer buffer, which has older messages behind it. So each decoder
-gets the length, and reads nothing after it. It raises only MalformedRequestError.
+A message is at the start of a longer buffer, followed by the remains of older messages. So each
+decoder gets the length and reads nothing beyond it. Decoders raise only MalformedRequestError.
 """
 
 from collections.abc import Callable
@@ -17,14 +17,14 @@ LENGTH, OPCODE, UNIQUE, NODEID, UID, GID, PID = range(7)
 
 Arguments: TypeAlias = tuple[Any, ...]
 Decoder: TypeAlias = Callable[[memoryview, int], Arguments]
-"""(buffer, length of the message in bytes) to the arguments, in the order of <linux/fuse.h>: first
-the fields of the structure, then names, then bytes."""
+"""Decodes (buffer, message length in bytes) into the arguments, in the order of <linux/fuse.h>: the
+fields of the structure, then names, then data."""
 
 HEADER_BYTES = s.IN_HEADER.size
 
 
 class MalformedRequestError(Exception):
-    """A message that the protocol does not allow; the text says what is wrong with it."""
+    """A message that violates the protocol. The text describes the violation."""
 
 
 def decode_header(buffer: memoryview, length: int) -> Header:
@@ -33,12 +33,12 @@ def decode_header(buffer: memoryview, length: int) -> Header:
         raise MalformedRequestError(f"a message of {length} bytes is shorter than a header")
     header: Any = s.IN_HEADER.unpack_from(buffer)
     if header[LENGTH] != length:
-        raise MalformedRequestError(f"{length} bytes say that they are {header[LENGTH]}")
+        raise MalformedRequestError(f"a message of {length} bytes declares {header[LENGTH]}")
     return header  # type: ignore[no-any-return]
 
 
 def decode(buffer: memoryview, length: int) -> tuple[Header, Arguments]:
-    """A whole message. An opcode that is not known has no arguments."""
+    """Decode a whole message. An unknown opcode has no arguments."""
     header = decode_header(buffer, length)
     decoder = DECODERS.get(header[OPCODE])
     return header, () if decoder is None else decoder(buffer, length)
@@ -52,7 +52,8 @@ def _nothing(buffer: memoryview, length: int) -> Arguments:
 
 
 def _fixed(structure: Struct) -> Decoder:
-    """A structure alone. (A later protocol may make it longer, never shorter.)"""
+    """A decoder for a single structure. (A later protocol may lengthen it, but never shorten
+    it.)"""
     needed = HEADER_BYTES + structure.size
     unpack_from = structure.unpack_from
 
@@ -65,7 +66,7 @@ def _fixed(structure: Struct) -> Decoder:
 
 
 def _named(structure: Struct) -> Decoder:
-    """A structure and one name."""
+    """A decoder for a structure followed by one name."""
     needed = HEADER_BYTES + structure.size
     unpack_from = structure.unpack_from
 
@@ -82,7 +83,7 @@ def _one_name(buffer: memoryview, length: int) -> Arguments:
 
 
 def _twice_named(structure: Struct | None) -> Decoder:
-    """Perhaps a structure, and two names."""
+    """A decoder for an optional structure followed by two names."""
     needed = HEADER_BYTES + (0 if structure is None else structure.size)
 
     def decode_twice_named(buffer: memoryview, length: int) -> Arguments:
@@ -113,14 +114,12 @@ def _too_short(length: int, needed: int) -> MalformedRequestError:
 
 
 def _write(buffer: memoryview, length: int) -> Arguments:
-    """The data is a view of the buffer, valid until the buffer is reused."""
+    """Decode a WRITE. The data is a view of the buffer, valid until the buffer is reused."""
     if length < _WRITE_DATA:
         raise _too_short(length, _WRITE_DATA)
     fields = s.WRITE_IN.unpack_from(buffer, HEADER_BYTES)
     if fields[2] != length - _WRITE_DATA:
-        raise MalformedRequestError(
-            f"{length - _WRITE_DATA} bytes to write are said to be {fields[2]}"
-        )
+        raise MalformedRequestError(f"a write of {length - _WRITE_DATA} bytes declares {fields[2]}")
     return (*fields, buffer[_WRITE_DATA:length])
 
 
@@ -128,7 +127,7 @@ _WRITE_DATA = HEADER_BYTES + s.WRITE_IN.size
 
 
 def _setxattr(buffer: memoryview, length: int) -> Arguments:
-    """SETXATTR_EXT is always negotiated, so the structure is the long one."""
+    """Decode a SETXATTR. SETXATTR_EXT is always negotiated, so the structure has its long form."""
     start = HEADER_BYTES + s.SETXATTR_IN.size
     if length < start:
         raise _too_short(length, start)
@@ -137,12 +136,12 @@ def _setxattr(buffer: memoryview, length: int) -> Arguments:
     if not name or not found:
         raise MalformedRequestError("there is no name")
     if len(value) != fields[0]:
-        raise MalformedRequestError(f"a value of {len(value)} bytes is said to have {fields[0]}")
+        raise MalformedRequestError(f"a value of {len(value)} bytes declares {fields[0]}")
     return (*fields, name, value)
 
 
 def _batch_forget(buffer: memoryview, length: int) -> Arguments:
-    """One list of (nodeid, nlookup)."""
+    """Decode a BATCH_FORGET into one list of (nodeid, nlookup)."""
     start = HEADER_BYTES + s.BATCH_FORGET_IN.size
     if length < start:
         raise _too_short(length, start)
@@ -154,7 +153,7 @@ def _batch_forget(buffer: memoryview, length: int) -> Arguments:
 
 
 def _init(buffer: memoryview, length: int) -> Arguments:
-    """Always five fields: before 7.36 there was no ``flags2``."""
+    """Decode an INIT into five fields. ``flags2`` is 0 for protocols before 7.36, which lack it."""
     if length >= HEADER_BYTES + s.INIT_IN.size:
         return s.INIT_IN.unpack_from(buffer, HEADER_BYTES)
     needed = HEADER_BYTES + s.INIT_IN_OLD.size
@@ -208,4 +207,4 @@ DECODERS: dict[int, Decoder] = {
     Opcode.TMPFILE: _named(s.CREATE_IN),
     Opcode.COPY_FILE_RANGE_64: _fixed(s.COPY_FILE_RANGE_IN),
 }
-"""By opcode. Others are answered with ENOSYS, and the kernel does not send them again."""
+"""The decoders by opcode. Other requests get ENOSYS, and the kernel does not send them again."""

@@ -1,7 +1,7 @@
-"""The layouts of <linux/fuse.h>, compiled once. Their fields stand in the order of the header.
+"""The layouts of <linux/fuse.h>, compiled once, with their fields in the header file's order.
 
-Padding is written out (``x``) where nobody reads it. Times are signed: seconds before 1970 are
-negative in the kernel too, though the header says uint64_t.
+Unused fields are written as padding (``x``). Times are signed: seconds before 1970 are negative in
+the kernel too, although the header declares uint64_t.
 """
 
 from struct import Struct
