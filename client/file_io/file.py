@@ -76,7 +76,7 @@ class File:
         self.failure: TideError | None = None
         """The error of a background write. A flush retries the write."""
         self.error_reported = False
-        """Whether an application was told by an error that the changes could not be stored."""
+        """Whether an application got the error that the changes could not be stored."""
         self.lost: Loss | None = None
         """Changes that will be dropped as soon as no operation on the file is in progress."""
 

@@ -54,7 +54,7 @@ def test_a_belief_for_a_person():
     text = "\n".join(why_lines("file", told))
     assert "believed until a time: for 2.5 s more without news (seen 0.1 s ago; change 5" in text
     assert "4,096 in memory, all on the servers; open here 1 time" in text
-    assert "open(2), which asks the server" in text
+    assert "open(2), which revalidates" in text
     told["attributes"]["trusted"] = False
     told["bytes"].update(cached=0, dirty=10, openings=0)
     told["mode_set"] = "strict"
