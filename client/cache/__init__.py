@@ -1,1 +1,1 @@
-"""The caches of a mount: names, attributes, listings and bytes. Nothing in here waits."""
+"""The caches of a mount: dentries, attributes, listings and file data. No call blocks."""

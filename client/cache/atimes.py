@@ -1,9 +1,9 @@
-"""Access times of files that were read here, sent to the metaservers later and in batches. Pure.
+"""Collects atime updates, which are sent to the metaservers later in batches. Pure.
 
-With relatime (mount(8)) a read changes the atime of a file only if the file was changed since, or
-after a day. The new time is visible here at once, and elsewhere when the next batch is sent; if the
-client dies, it is lost. The server accepts a time only if the inode has not changed since it was
-cached here, so a time that was set meanwhile (utimensat(2)) stays.
+With relatime (mount(8)), a read updates the atime only if the file has changed since the last
+update, or after a day. The new atime is visible on this mount at once, and on others after the next
+batch; it is lost if the client dies. The server accepts an update only if the inode has not changed
+since it was cached, so an atime that was set meanwhile (utimensat(2)) is preserved.
 """
 
 from collections.abc import Callable
@@ -15,11 +15,11 @@ from ..options import AccessTimes
 DAY_NS = 24 * 3600 * 10**9
 
 Known = Callable[[int], Attributes | None]
-"""The cached attributes of an inode."""
+"""Returns the cached attributes of an inode."""
 
 
 class Readings:
-    """The inodes that were read, with the time."""
+    """The unsent atime updates, by inode."""
 
     def __init__(self, rule: AccessTimes, *, directories: bool = True) -> None:
         self._rule = rule
@@ -31,7 +31,7 @@ class Readings:
         return len(self._noted)
 
     def note(self, attributes: Attributes, now_ns: int) -> bool:
-        """An inode is read. Whether its atime changes."""
+        """Record a read of an inode. Return whether its atime changes."""
         if not self._changes(attributes, now_ns):
             return False
         self._noted[attributes.inode] = now_ns
@@ -49,15 +49,15 @@ class Readings:
         return atime_ns <= changed_ns or now_ns - atime_ns >= DAY_NS
 
     def atime_ns(self, inode: int) -> int | None:
-        """When it was read, if that was not sent yet."""
+        """The unsent atime of an inode, if any."""
         return self._noted.get(inode)
 
     def drop(self, inode: int) -> None:
-        """Its atime was set, or it was deleted."""
+        """Discard the update of an inode that was deleted, or whose atime was set explicitly."""
         self._noted.pop(inode, None)
 
     def take(self, count_max: int, known: Known) -> list[Reading]:
-        """The next batch."""
+        """Remove and return the next batch."""
         batch: list[Reading] = []
         while self._noted and len(batch) < count_max:
             inode, atime_ns = self._noted.popitem()

@@ -1,6 +1,6 @@
-"""Caches attributes, extended attributes and link targets of inodes, and how long they are valid.
+"""Caches the attributes, extended attributes and symlink targets of inodes, with their validity.
 
-Nothing here waits. Replies may overtake each other: one with a lower ``change`` is outdated and
+No call blocks. Replies may arrive out of order: a reply with a lower ``change`` is stale and is
 ignored.
 """
 
@@ -19,7 +19,7 @@ from ..modes import Ground, Trust
 
 NS_PER_MS = 1_000_000
 ROOT_SCOPE = Scope(ROOT, [])
-"""The scope of an inode whose claim names none."""
+"""The default scope, for a write lease that specifies none."""
 
 
 class Cached:
@@ -46,25 +46,25 @@ class Cached:
         self.seen_ns = 0
         self.trusted_until_ns = 0
         self.lease = 0
-        """The number of the connection on which the inode was promised; 0: it is not."""
+        """The number of the connection on which the lease was granted; 0: no lease."""
         self.exclusive = False
         self.claim = 0
-        """The number of its exclusive promise."""
+        """The number of the write lease."""
         self.limited = False
-        """Changes must go to the servers, also when it is held exclusively."""
+        """Changes must be sent to the servers even under a write lease."""
         self.scope = ROOT_SCOPE
-        """Its volume and the quotas there, as of its last exclusive promise."""
+        """The volume of the inode and its quotas, as of the last write lease."""
         self.changing = 0
-        """How many changes by this client are in flight: others may see them before the reply
-        comes."""
+        """The number of this client's changes in flight. Other clients may see them before the
+        reply arrives."""
         self.parent = 0
-        """The directory in which it was found last."""
+        """The directory in which the inode was last found."""
         self.target: bytes | None = None
         self.xattrs: dict[bytes, bytes | None] = {}
         self.xattrs_complete = False
 
     def trust_ms(self, now_ns: int) -> int:
-        """How much longer the attributes are valid."""
+        """The remaining time to live of the attributes."""
         left_ns = self.trusted_until_ns - now_ns
         return left_ns // NS_PER_MS if left_ns > 0 else 0
 
@@ -79,7 +79,7 @@ class AttributesCache:
         lease_until_ns: Callable[[], int],
         capacity: int = ATTRIBUTES_CACHED_MAX,
     ) -> None:
-        """``lease_until_ns``: until when promises are valid without contact to the servers."""
+        """``lease_until_ns`` returns the time at which leases expire unless they are renewed."""
         self._clock = clock
         self._trust = trust
         self._by_lease = trust.ground is Ground.LEASED
@@ -88,13 +88,13 @@ class AttributesCache:
         self._capacity = capacity
         self._known: OrderedDict[int, Cached] = OrderedDict()
         self.connection = 1
-        """Counts the connections on which promises were made."""
+        """Counts the connections on which leases were granted."""
         self._claims = 0
 
     def see(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> Cached | None:
-        """Attributes came from a server, after ``own`` changes by this client.
+        """Cache attributes that a server returned after ``own`` changes by this client.
 
-        None when they are outdated. Else they are valid from now on; in some modes only if they are
+        Return None if they are stale. Otherwise they become valid, in some modes only if
         ``leased``.
         """
         known = self._known.get(attributes.inode)
@@ -114,13 +114,13 @@ class AttributesCache:
             known.lease = self.connection
             known.exclusive = False
         if not attributes.has_xattrs:
-            # Nearly all inodes have none. So the kernel's requests for ACLs, one for each name of a
-            # path, need no server.
+            # Few inodes have extended attributes. This answers the kernel's ACL requests, one per
+            # path component, from the cache.
             if known.xattrs:
                 known.xattrs = {}
             known.xattrs_complete = True
         known.seen_ns = known.trusted_until_ns = self._clock.monotonic_ns()
-        if self._by_age:  # a listing of thousands is faster without the call
+        if self._by_age:  # skipping the call speeds up large listings
             unchanged_ns = self._clock.wall_ns() - max(attributes.mtime_ns, attributes.ctime_ns)
             known.trusted_until_ns += self._trust.for_age(unchanged_ns // NS_PER_MS) * NS_PER_MS
         return known
@@ -137,7 +137,7 @@ class AttributesCache:
         return known
 
     def peek(self, inode: int) -> Cached | None:
-        """The same, without making it the most recently used."""
+        """The entry of an inode, valid or not, without changing the LRU order."""
         return self._known.get(inode)
 
     def trusted(self, inode: int) -> Cached | None:
@@ -153,8 +153,8 @@ class AttributesCache:
         return known if known.trusted_until_ns > now_ns else None
 
     def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
-        """A function that tells how long the kernel may cache an entry. The kernel counts from when
-        it gets the reply, which may take KERNEL_LEASE_MARGIN_MS."""
+        """Return a function that computes how long the kernel may cache an entry. The kernel counts
+        from the arrival of the reply, which may take KERNEL_LEASE_MARGIN_MS."""
         if not self._by_lease:
             return lambda known: known.trust_ms(now_ns)
         left_ms = (self._lease_until_ns() - now_ns) // NS_PER_MS - KERNEL_LEASE_MARGIN_MS
@@ -164,7 +164,7 @@ class AttributesCache:
         return lambda known: left_ms if known.lease == lease and not known.changing else 0
 
     def is_leased(self, inode: int) -> bool:
-        """Whether no other client can have changed it since its attributes came."""
+        """Whether a lease guarantees that no other client has changed the cached inode."""
         known = self._known.get(inode)
         return (
             known is not None
@@ -173,7 +173,7 @@ class AttributesCache:
         )
 
     def trust_ms(self, inode: int) -> int:
-        """How much longer the entry is valid."""
+        """The remaining time to live of the entry."""
         known = self._known.get(inode)
         return 0 if known is None else known.trust_ms(self._clock.monotonic_ns())
 
@@ -190,38 +190,38 @@ class AttributesCache:
         return all(known is not None and known.trusted_until_ns > now_ns for known in entries)
 
     def distrust(self, inode: int) -> None:
-        """The entry is not valid any more."""
+        """Invalidate the entry."""
         known = self._known.get(inode)
         if known is not None:
             known.trusted_until_ns = 0
             known.lease = 0
 
-    # --- promises
+    # --- leases
 
     def claimed(self, inode: int) -> bool:
-        """Whether this client holds it exclusively: no other may cache or change it."""
+        """Whether this client holds a write lease: no other client may cache or change the
+        inode."""
         return self.held(inode) is not None
 
     def held(self, inode: int) -> Cached | None:
-        """The entry, if it is ``claimed``."""
+        """The entry, if this client holds a write lease on the inode."""
         known = self._known.get(inode)
         if known is None or not known.exclusive or known.lease != self.connection:
             return None
         return known if self._clock.monotonic_ns() < self._lease_until_ns() else None
 
     def claim_number(self, inode: int) -> int:
-        """The number of its exclusive promise, 0 without one. It stays the same while the promise
-        lasts."""
+        """The number of the write lease on the inode, constant while the lease lasts; 0: none."""
         known = self.held(inode)
         return 0 if known is None else known.claim
 
     def owned(self, inode: int) -> bool:
-        """As ``claimed``, provided that the session has not expired."""
+        """Whether this client holds a write lease, assuming that the session has not expired."""
         known = self._known.get(inode)
         return known is not None and known.exclusive and known.lease == self.connection
 
     def claim(self, inode: int, scope: Scope | None = None, *, limited: bool = False) -> None:
-        """It was promised to this client exclusively. ``limited``: see ``Node``."""
+        """Record a granted write lease. ``limited``: see ``Node``."""
         known = self._known.get(inode)
         if known is not None:
             if not self.owned(inode):
@@ -232,20 +232,20 @@ class AttributesCache:
             known.scope = scope or ROOT_SCOPE
 
     def recall(self, inode: int) -> None:
-        """Its promise ends."""
+        """End the lease on an inode."""
         known = self._known.get(inode)
         if known is not None:
             known.lease = 0
             known.exclusive = False
 
     def downgrade(self, kept: Container[int]) -> None:
-        """Exclusive promises become shared ones, except those that are ``kept``."""
+        """Downgrade all write leases to read leases, except those in ``kept``."""
         for inode, known in self._known.items():
             if known.exclusive and inode not in kept:
                 known.exclusive = False
 
     def recall_all(self, kept: Iterable[int] = ()) -> None:
-        """There is a new connection: all promises end, except exclusive ones that were ``kept``."""
+        """End all leases for a new connection, except the write leases in ``kept``."""
         self.connection += 1
         for inode in kept:
             known = self._known.get(inode)
@@ -253,8 +253,8 @@ class AttributesCache:
                 known.lease = self.connection
 
     def begin_change(self, inodes: Iterable[int]) -> Callable[[], None]:
-        """A change by this client is sent: others may see it before the reply comes. Call the
-        result when the outcome is known."""
+        """Mark a change by this client as in flight: other clients may see it before the reply
+        arrives. Call the returned function when the outcome is known."""
         changing = [known for inode in inodes if (known := self._known.get(inode)) is not None]
         for known in changing:
             known.changing += 1
@@ -266,8 +266,8 @@ class AttributesCache:
         return ended
 
     def lose(self, inode: int) -> None:
-        """It was deleted. A directory keeps its attributes, without links: a process that reached
-        it by a promised name may still ask for them."""
+        """Drop a deleted inode. A directory keeps its attributes, with a link count of 0: a process
+        that reached it through a leased dentry may still request them."""
         known = self._known.pop(inode, None)
         if known is not None and self._by_lease and known.attributes.kind is Kind.DIRECTORY:
             self._known[inode] = Cached(msgspec.structs.replace(known.attributes, links=0))

@@ -1,11 +1,11 @@
-"""Caches bytes of files in blocks of CACHE_BLOCK_BYTES; the least recently used are evicted first.
+"""Caches file data in blocks of CACHE_BLOCK_BYTES, with LRU eviction.
 
-The cache does not know which bytes of a block are valid: that is in the ``valid`` set of each file
-(`client/file_io/file.py`), which is told of each evicted block. A *pinned* block holds changes and
-is not evicted. A *lent* buffer is being sent and is never changed again, since the checksum of its
-frame covers the old bytes: a write to such a block gets a copy.
+The valid bytes of a block are tracked in the ``valid`` set of each file (`client/file_io/file.py`),
+which is notified of each eviction. A *pinned* block holds dirty data and is not evicted. A *lent*
+buffer is being sent and must not change, because the checksum of its frame covers the old data: a
+write to such a block copies the buffer.
 
-Nothing here waits.
+No call blocks.
 """
 
 import sys
@@ -21,14 +21,14 @@ from .intervals import Range
 SMALLEST_BUFFER_BYTES = 1024
 SPARE_BUFFERS_MAX = 64
 _UNSHARED_REFERENCES = 3
-"""What CPython counts for an object held by one attribute, one local name and the count itself."""
+"""CPython's reference count of an object held by one attribute, one local and the counting call."""
 
 Key = tuple[int, int]
 """Inode, index of the block in its file."""
 
 
 class Block:
-    """One block: a buffer that is as long as its highest byte needs."""
+    """One block. The buffer is only as long as the highest stored byte requires."""
 
     __slots__ = ("buffer", "lent", "pinned")
 
@@ -39,10 +39,10 @@ class Block:
 
 
 class Loan(msgspec.Struct):
-    """Bytes of a file that will not change until ``give_back``.
+    """File data that does not change until ``give_back`` is called.
 
-    After a failed send the loan is just dropped, and its buffers are never written to again: a
-    frame that is still queued may refer to them.
+    After a failed send the loan is dropped without that call, and its buffers are never written
+    again: a queued frame may still refer to them.
     """
 
     buffers: list[Buffer]
@@ -72,7 +72,8 @@ class BlockCache:
         self.pinned_bytes = 0
 
     def put(self, inode: int, offset: int, data: Buffer, *, pinned: bool) -> None:
-        """Store bytes. Call it before the range is added to ``valid``: making room may evict."""
+        """Store data. Call this before adding the range to ``valid``, because it may evict
+        blocks."""
         data = memoryview(data)
         if self.used_bytes + len(data) > self.capacity_bytes:
             self._make_space(len(data))
@@ -84,7 +85,7 @@ class BlockCache:
             data, index, start = data[len(part) :], index + 1, 0
 
     def get(self, inode: int, start: int, end: int) -> Buffer:
-        """Bytes that are all valid. The result may be a view of the cache, valid until the next
+        """Return a fully valid range. The result may be a view of the cache, usable until the next
         await."""
         first, last = start // CACHE_BLOCK_BYTES, (end - 1) // CACHE_BLOCK_BYTES
         if first >= last:
@@ -94,7 +95,7 @@ class BlockCache:
         return b"".join(self._views(inode, start, end))
 
     def lend(self, inode: int, ranges: Iterable[Range]) -> Loan:
-        """The bytes of valid ranges, one after the other, which will not change."""
+        """Borrow the data of valid ranges, in order. Later writes do not affect the loan."""
         loan = Loan([], [])
         for start, end in ranges:
             for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
@@ -105,7 +106,7 @@ class BlockCache:
         return loan
 
     def unpin(self, inode: int, index: int) -> None:
-        """The block holds no change any more, and may be evicted."""
+        """Mark a block as clean, so that it can be evicted."""
         block = self._pinned.pop((inode, index), None)
         if block is not None:
             block.pinned = False
@@ -113,7 +114,7 @@ class BlockCache:
             self._clean[inode, index] = block
 
     def pin(self, inode: int, index: int) -> None:
-        """Valid bytes of the block have become changes."""
+        """Pin a block whose valid data has become dirty."""
         self._block((inode, index), True)
 
     def drop(self, inode: int, index: int) -> None:
@@ -143,7 +144,7 @@ class BlockCache:
         return block
 
     def _block(self, key: Key, pinned: bool) -> Block:
-        """The block, new and empty if need be, pinned if asked."""
+        """Get or create a block, and pin it if requested."""
         block = self._pinned.get(key)
         if block is not None:
             return block

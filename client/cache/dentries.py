@@ -1,12 +1,12 @@
-"""Caches names in directories: their inodes, or that they do not exist.
+"""Caches positive and negative directory entries.
 
-A name belongs to the version of its directory at which it was learned, and is valid as long as the
-directory's attributes are (the caller asks the attributes cache). When these show a version that is
-not due to changes by this client, all names of the directory are dropped. So one request for the
-attributes of a directory validates all its names. A directory that was created here, or listed
-completely at one version, is *complete*: a name that is not cached does not exist.
+An entry belongs to the directory version at which it was cached, and is valid as long as the
+directory's attributes are (the caller checks the attributes cache). If the attributes show a
+version that this client's changes do not explain, all entries of the directory are dropped. One
+request for the attributes of a directory therefore revalidates all its entries. A directory that
+this client created, or listed fully at one version, is *complete*: an uncached name does not exist.
 
-Nothing here waits.
+No call blocks.
 """
 
 from collections import OrderedDict
@@ -18,7 +18,7 @@ from ...fs.limits import NAMES_CACHED_MAX
 
 
 class Absence(Enum):
-    """A name that is known not to exist."""
+    """The value of a negative entry."""
 
     ABSENT = "the name is not there"
 
@@ -27,7 +27,7 @@ ABSENT = Absence.ABSENT
 
 
 class _Directory:
-    """``collection`` changes when names are evicted."""
+    """The entries of one directory. ``collection`` changes whenever entries are evicted."""
 
     __slots__ = ("collection", "complete", "names", "version")
 
@@ -48,8 +48,8 @@ class DentryCache:
         self._collections = 0
 
     def see(self, inode: int, version: int, *, own: int) -> bool:
-        """A directory is at ``version`` after ``own`` changes by this client. Whether another
-        client has changed it, as far as can be known."""
+        """Record that a directory is at ``version`` after ``own`` changes by this client. Return
+        whether another client is known to have changed it."""
         directory = self._directories.get(inode)
         if directory is None:
             self._directories[inode] = _Directory(version, self._new_collection())
@@ -78,7 +78,7 @@ class DentryCache:
         return found
 
     def knows_none(self, inode: int) -> bool:
-        """Whether nothing is known about any name in a directory, but for ``..``."""
+        """Whether no entry of a directory is cached, except for ``..``."""
         directory = self._directories.get(inode)
         return directory is None or not (directory.complete or directory.names.keys() - {b".."})
 
@@ -89,7 +89,7 @@ class DentryCache:
         return (found for found in names.values() if isinstance(found, int))
 
     def put(self, inode: int, name: bytes, found: int | Absence, version: int) -> None:
-        """``name`` was learned at ``version``; ignored if the directory has another one by now."""
+        """Cache an entry that was read at ``version``, unless the directory has another version."""
         directory = self._directories.get(inode)
         if directory is None or directory.version != version:
             return
@@ -98,7 +98,7 @@ class DentryCache:
         self._make_space(inode)
 
     def may_exist(self, inode: int, name: bytes) -> None:
-        """A reply tells of the name, at whatever version: it does not count as absent any more."""
+        """Drop the negative entry of a name that a reply mentions, at whatever version."""
         directory = self._directories.get(inode)
         if directory is None or isinstance(directory.names.get(name), int):
             return
@@ -106,12 +106,13 @@ class DentryCache:
         directory.complete = False
 
     def collection(self, inode: int) -> int:
-        """Stays the same while no name of the directory is evicted; 0: none is cached."""
+        """A number that is constant while no entry of the directory is evicted; 0: none is
+        cached."""
         directory = self._directories.get(inode)
         return 0 if directory is None else directory.collection
 
     def is_complete(self, inode: int, version: int, collection: int | None = None) -> None:
-        """All names of the directory at ``version`` are cached, if none of this ``collection`` was
+        """Mark the directory as complete at ``version``, unless entries of this ``collection`` were
         evicted meanwhile."""
         directory = self._directories.get(inode)
         if directory is None or directory.version != version:
@@ -124,14 +125,14 @@ class DentryCache:
         return self._collections
 
     def forget(self, inode: int) -> None:
-        """All names of a directory."""
+        """Drop all entries of a directory."""
         directory = self._directories.pop(inode, None)
         if directory is not None:
             self._count -= len(directory.names)
 
     def forget_parent(self, inode: int) -> None:
-        """A directory may have another parent. (``..`` is in no listing, so a directory without it
-        can be complete.)"""
+        """Drop the ``..`` entry of a directory that may have moved. Listings do not contain ``..``,
+        so the directory can remain complete."""
         directory = self._directories.get(inode)
         if directory is not None and directory.names.pop(b"..", None) is not None:
             self._count -= 1
@@ -142,8 +143,8 @@ class DentryCache:
         directory.complete = False
 
     def _make_space(self, keep: int) -> None:
-        """Evict old directories first. If one alone is too large, evict the older half of its names
-        (one at a time would walk over all that were evicted before: a dict keeps their places)."""
+        """Evict old directories first. If a single directory is too large, evict the older half of
+        its entries. Evicting them singly would rescan the dict's deleted slots each time."""
         while self._count > self._capacity or len(self._directories) > self._capacity:
             oldest = next(iter(self._directories))
             if oldest == keep:

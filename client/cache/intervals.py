@@ -1,7 +1,8 @@
-"""Sets of byte ranges: which bytes of a file are cached, changed or in flight. Pure.
+"""Sets of byte ranges: which bytes of a file are cached, dirty or in flight. Pure.
 
-A set is one sorted list of edges ``[start, end, start, end, ...]``, half open, merged when they
-touch; so every question is one or two binary searches. An odd position in the list is inside.
+A set is a sorted list of edges ``[start, end, start, end, ...]``. Ranges are half open, and
+adjacent ranges are merged, so every query takes one or two binary searches. An odd insertion
+position is inside a range.
 """
 
 from bisect import bisect_left, bisect_right
@@ -11,11 +12,11 @@ Range = tuple[int, int]
 """``(start, end)`` in bytes, ``end`` not included."""
 
 FOREVER = 1 << 62
-"""An end behind every file's end."""
+"""An offset beyond the end of any file."""
 
 
 class IntervalSet:
-    """A set of byte offsets, kept as ranges. ``bytes`` is how many it holds."""
+    """A set of byte offsets, stored as ranges. ``bytes`` is the number of offsets."""
 
     __slots__ = ("_edges", "bytes")
 
@@ -33,7 +34,7 @@ class IntervalSet:
         return bool(self._edges)
 
     def __len__(self) -> int:
-        """How many ranges there are."""
+        """The number of ranges."""
         return len(self._edges) // 2
 
     def __eq__(self, other: object) -> bool:
@@ -50,14 +51,14 @@ class IntervalSet:
         return self._edges[-1] if self._edges else 0
 
     def listed(self, count_max: int) -> list[Range]:
-        """All ranges; none if there are more than so many."""
+        """All ranges; an empty list if there are more than ``count_max``."""
         edges = self._edges
         if len(edges) == 2:
             return [(edges[0], edges[1])]
         return list(self) if len(edges) <= 2 * count_max else []
 
     def add(self, start: int, end: int) -> int:
-        """Add a range; how many bytes are new."""
+        """Add a range. Return the number of new bytes."""
         if start >= end:
             return 0
         edges = self._edges
@@ -83,7 +84,7 @@ class IntervalSet:
         return new
 
     def remove(self, start: int, end: int) -> int:
-        """Remove a range; how many bytes were removed."""
+        """Remove a range. Return the number of bytes removed."""
         edges = self._edges
         if start >= end or not edges:
             return 0
@@ -155,7 +156,7 @@ class IntervalSet:
 
 
 def _covered(edges: list[int], low: int, high: int, start: int, end: int) -> int:
-    """How many bytes of a range are inside; ``edges[low:high]`` are those within it. That is the
-    sum of all ends without the sum of all starts, where the range cuts off what crosses it."""
+    """Count the bytes of a range that are in the set; ``edges[low:high]`` are the edges within the
+    range. The count is the sum of the ends minus the sum of the starts, clipped to the range."""
     ends = sum(edges[low | 1 : high : 2]) + high % 2 * end
     return ends - sum(edges[low + low % 2 : high : 2]) - low % 2 * start

@@ -1,17 +1,16 @@
-"""Which listings of directories the kernel has cached, and whether it may use them.
+"""Tracks which directory listings the kernel has cached, and whether it may use them.
 
-The kernel caches one listing of each directory (FOPEN_CACHE_DIR). It appends all entries that are
-read at its end, through any open directory, and does not know of versions. So it may use its
-listing if all entries since the listing was empty were sent at one version, which is still the
-directory's. How far the listing goes does not matter: the kernel knows that itself.
+The kernel caches one listing per directory (FOPEN_CACHE_DIR). It appends all entries that are read
+at the end of the listing, through any handle, and knows nothing of versions. The listing is
+therefore usable if all its entries were sent at one version, and that version is current. The
+kernel itself tracks how much of the directory the listing covers.
 
-The kernel drops its listing at an open that does not allow it to keep it. Then entries that were
-read through another open directory may still be about to be added. So if a directory is opened
-while it is being read, and its listing is not valid, the new open directory bypasses the listing:
-it neither uses it, nor adds to it, nor drops it.
+The kernel drops its listing at an open that does not allow keeping it, but may then still add
+entries that were read through another handle. So if a directory is opened while it is being read
+and its listing is invalid, the new handle bypasses the listing: it does not use, extend or drop it.
 
-When the kernel forgets a directory nothing needs to be done: its next listing begins empty, which
-is valid. Nothing here waits.
+When the kernel forgets a directory, no action is needed: the next listing starts empty, which is
+valid. No call blocks.
 """
 
 from collections import OrderedDict
@@ -23,13 +22,13 @@ from ...fs.limits import KERNEL_LISTINGS_MAX
 NOTHING = 0
 """The listing is empty."""
 MIXED = -1
-"""It has entries of more than one version."""
+"""The listing has entries of more than one version."""
 
 
 class _Listing:
-    """A listing in the kernel's cache. ``version``: of all its entries. ``until_ns``: until then
-    its names are valid. ``readers``: how many open directories are being read. ``coming``: how many
-    pages are about to be added."""
+    """A listing in the kernel's cache. ``version``: the version of all its entries. ``until_ns``:
+    when its entries expire. ``readers``: the number of handles being read. ``coming``: the number
+    of pages about to be added."""
 
     __slots__ = ("coming", "readers", "until_ns", "version")
 
@@ -41,8 +40,8 @@ class _Listing:
 
 
 class KernelListings:
-    """The listings of all directories that are being read, and of others if the kernel has one
-    version of them; the least recently read are evicted first."""
+    """The listings of directories that are being read, and the single-version listings of other
+    directories. The least recently read are evicted first."""
 
     def __init__(self, capacity: int = KERNEL_LISTINGS_MAX) -> None:
         self._capacity = capacity
@@ -62,11 +61,11 @@ class KernelListings:
         return inode in self._read
 
     def drop(self, inode: int) -> None:
-        """The kernel drops its listing of a directory that is not being read."""
+        """Record that the kernel drops its listing of a directory that is not being read."""
         self._unread.pop(inode, None)
 
     def begin(self, inode: int) -> None:
-        """An open directory is being read from now on."""
+        """Register a reader of a directory."""
         listing = self._read.get(inode)
         if listing is None:
             listing = self._read[inode] = (
@@ -76,7 +75,7 @@ class KernelListings:
 
     @contextmanager
     def coming(self, inode: int) -> Iterator[None]:
-        """A page is being prepared."""
+        """Count a page as pending while it is being prepared."""
         listing = self._read[inode]
         listing.coming += 1
         try:
@@ -85,7 +84,7 @@ class KernelListings:
             listing.coming -= 1
 
     def added(self, inode: int, version: int, until_ns: int) -> None:
-        """Entries of ``version`` were sent, with names that are valid until ``until_ns``."""
+        """Record that entries of ``version`` were sent, valid until ``until_ns``."""
         listing = self._read.get(inode)
         if listing is None:
             return  # it was closed meanwhile
@@ -97,7 +96,7 @@ class KernelListings:
         listing.until_ns = min(listing.until_ns, until_ns)
 
     def end(self, inode: int) -> None:
-        """An open directory that was being read is closed."""
+        """Unregister a reader whose handle was closed."""
         listing = self._read[inode]
         listing.readers -= 1
         if listing.readers:
@@ -109,7 +108,7 @@ class KernelListings:
                 self._unread.popitem(last=False)
 
     def forget(self, inode: int) -> None:
-        """A directory was deleted, or its listing in the kernel is outdated."""
+        """Invalidate a listing that is stale, or whose directory was deleted."""
         self._unread.pop(inode, None)
         listing = self._read.get(inode)
         if listing is not None:

@@ -1,10 +1,10 @@
-"""Caches listings of directories, in pages.
+"""Caches directory listings, in pages.
 
-A page is valid as long as its directory has the version at which it was read. The caller must check
-that version, and whether the attributes of the entries are still valid: a page with outdated ones
-is read anew, which renews them all with one request.
+A page is valid while its directory has the version at which it was read. The caller must check that
+version, and the validity of the entries' attributes. A page with expired attributes is read again,
+which revalidates all of them with one request.
 
-Nothing here waits.
+No call blocks.
 """
 
 from bisect import bisect_right
@@ -18,10 +18,10 @@ from ...fs.limits import LISTED_ENTRIES_MAX
 from ...fs.messages.meta import DirectoryEntry
 
 NAMES_OF_ONE_LOOKUP = 32
-"""A directory with so few is listed when the first name in it is looked up."""
+"""A directory with at most this many entries is listed at its first lookup."""
 LOOKUPS_MIN = 5
 NAMES_A_LOOKUP = 64
-"""A listing costs a few microseconds a name, a lookup some hundred."""
+"""A listing costs a few microseconds per entry; a lookup costs a few hundred."""
 NAMES_LISTED_MAX = 16_384
 DIRECTORIES_COUNTED_MAX = 64
 
@@ -30,8 +30,8 @@ _AFTER, _COOKIE = attrgetter("after"), attrgetter("cookie")
 
 
 class Page(NamedTuple):
-    """The entries after the cookie ``after``, in order. ``end``: these are the last ones.
-    ``names``: how many entries the directory has."""
+    """The entries after the cookie ``after``, in order. ``end``: this is the last page. ``names``:
+    the number of entries in the directory."""
 
     after: int
     entries: list[DirectoryEntry]
@@ -45,17 +45,18 @@ class Page(NamedTuple):
         return self.entries[-1].cookie if self.entries else self.after
 
     def covers(self, cookie: int) -> bool:
-        """Whether it has the entry after ``cookie``, also if the name with that cookie is gone."""
+        """Whether the page has the entry after ``cookie``, even if that cookie's entry is
+        deleted."""
         return self.after <= cookie and (self.end or cookie < self.last)
 
     def behind(self, cookie: int) -> list[DirectoryEntry]:
-        """Its entries after a cookie that it covers."""
+        """The entries after a cookie that the page covers."""
         return self.entries[bisect_right(self.entries, cookie, key=_COOKIE) :]
 
 
 class _Listing:
-    """``pages`` in the order in which they begin. They may overlap; then the later one goes
-    further, as all have the same length."""
+    """The cached ``pages``, sorted by their start. Pages may overlap; the later page then extends
+    further, because all have the same length."""
 
     __slots__ = ("pages", "version")
 
@@ -73,7 +74,7 @@ class Listings:
         self._listings: OrderedDict[int, _Listing] = OrderedDict()
 
     def put(self, inode: int, version: int, page: Page) -> None:
-        """A page of a directory at ``version``."""
+        """Cache a page of a directory at ``version``."""
         listing = self._listings.get(inode)
         if listing is None or listing.version != version:
             self.forget(inode)
@@ -106,21 +107,20 @@ class Listings:
         return chain.from_iterable(page.inodes for page in pages)
 
     def forget(self, inode: int) -> None:
-        """All pages of a directory."""
+        """Drop all pages of a directory."""
         listing = self._listings.pop(inode, None)
         if listing is not None:
             self._count -= sum(len(page.entries) for page in listing.pages)
 
 
 class Lookups:
-    """Counts lookups in each directory: a listing costs less than many of them, if it is not too
-    long."""
+    """Counts lookups per directory, to detect when one listing is cheaper than further lookups."""
 
     def __init__(self) -> None:
         self._counts: OrderedDict[int, int] = OrderedDict()
 
     def go_on(self, directory: int, names: int) -> bool:
-        """One more lookup in a directory with so many names; whether to list it now."""
+        """Count a lookup in a directory of ``names`` entries. Return whether to list it now."""
         count = self._counts.pop(directory, 0) + 1
         listed = min(count * NAMES_A_LOOKUP, NAMES_LISTED_MAX)
         if count >= LOOKUPS_MIN and names <= listed:

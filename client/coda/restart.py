@@ -1,15 +1,15 @@
-"""Bytes that only this machine has, after a restart.
+"""Recovers local-only file data after a restart.
 
-The offline log (`disconnected/`) says at which version each such file is; the bytes are
-in containers. A kill leaves both as they were. When the machine stops, either may lack its end:
+The offline log (`disconnected/`) records the version of each such file; the data is in containers.
+A process crash leaves both intact. After a machine crash, either may lack its latest writes:
 
-- ``Witness`` ends the log where the bytes of a file are missing. So the log never has a later
-  change without an earlier one.
-- ``open_here`` chooses the containers that the log knows, takes over what was being written when
-  the process was killed, and keeps aside what belongs to lost changes. After a power cut a file
-  that was written without a sync may have any part of it. It never replaces one that the servers
-  have.
-- ``verify`` looks for damage before anything is sent to the servers.
+- ``Witness`` truncates the log at the first change whose file data is missing. So the log never has
+  a later change without an earlier one.
+- ``open_here`` selects the containers that the log refers to, adopts files that were being written
+  when the process was killed, and quarantines data that belongs to lost changes. After a power
+  loss, a file that was written without a sync may contain any part of the writes. Such a file never
+  replaces one on the servers.
+- ``verify`` checks for damage before anything is sent to the servers.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ WRITTEN = Publish(0, 0, 0, None, 0)
 
 
 class Witness:
-    """Vouches for the bytes to which a journal refers."""
+    """Verifies the file data to which a journal refers."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._found: dict[tuple[int, int], Container] | None = None
 
     async def vouches(self, writes: Writes, before: Writes) -> bool:
-        """Whether the bytes of all files are there that these writes change."""
+        """Whether the data of all files that these writes change is intact."""
         for inode, version in stored_files(writes, before):
             if not await self._is_there(inode, version):
                 return False
@@ -76,8 +76,7 @@ class Witness:
 
 
 async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
-    """Open the directory of a mount that works without servers, as the directory of this
-    cluster."""
+    """Open the cache directory of a ``coda`` mount for this cluster."""
     disk, left, count = ports.disk, "", 0
     if await cluster_of(disk) != cluster:
         left, count = await set_log_aside(disk)
@@ -111,12 +110,12 @@ def _tell(
     local.conflicts.add(Conflict(kind, path, ours, detail, ports.clock.wall_ns()), also)
     try:
         local.journal.commit()
-    except TideError as error:  # the next commit has it, too
+    except TideError as error:  # the next commit includes it
         log.warning("the list of conflicts is not stored yet: %s", error)
 
 
 async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
-    """Go on with what an earlier mount has left."""
+    """Resume from the state that an earlier mount has left."""
     journal = local.journal
     journal.contents = containers
     journal.make_space = containers.make_space
@@ -171,29 +170,29 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
     if not journal.is_same_boot:
         journal.is_settled = True
         await journal.sync()
-        # The versions that were lost are given out again, to other bytes.
+        # The lost version numbers are reused for other data.
         await ports.disk.sync_directory(DIRECTORY)
     for inode, _ in stored_files(journal.recent, {}):
         containers.may_be_unsynced(inode)
 
 
 class Leftovers:
-    """Containers that do not have the version that the log knows."""
+    """Recovers containers whose version differs from the one in the log."""
 
     def __init__(
         self, emulator: Emulator, containers: Containers, *, keeps: bool, is_same_boot: bool
     ) -> None:
-        """``keeps``: logged changes were lost, so there may be bytes that belong to them.
-        ``is_same_boot``: whether the machine has not stopped meanwhile."""
+        """``keeps``: logged changes were lost, so their data may remain and must be preserved.
+        ``is_same_boot``: the machine has not rebooted meanwhile."""
         self.unsynced: list[tuple[int, str]] = []
-        """Files that have their earlier content, and where what was written later is kept aside."""
+        """The files that were rolled back, each with the quarantine path of its later writes."""
         self._is_same_boot = is_same_boot
         self._emulator = emulator
         self._containers = containers
         self._keeps = keeps
 
     async def settle(self) -> list[str]:
-        """Decide about each of them, the newest first. The paths of those that are kept aside."""
+        """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
         kept = []
         found = [*self._containers.only_here(), *self._containers.left]
         for container in sorted(found, key=lambda one: one.version, reverse=True):
@@ -225,7 +224,7 @@ class Leftovers:
         if inode is None:
             return not is_local  # see `recovery.py`
         if not inode.links or self._was_unsynced(container):
-            return False  # without a name it is gone with the process that had it open
+            return False  # an unlinked file ends with the process that had it open
         if container.version == inode.data_version:
             if container.changed:
                 await self._take_over(container)
@@ -234,18 +233,18 @@ class Leftovers:
             return not is_local
         if not is_local and inode.data_version <= LOCAL_VERSIONS:
             return True
-        await self._take_over(container)  # that version was changed in place, and became this one
+        await self._take_over(container)  # that version was changed in place into this one
         return True
 
     def _sent_as(self, container: Container) -> int:
-        """The data version that its bytes have got on the servers, 0: they have not got them."""
+        """The remote data version of a container's data; 0: it was not sent."""
         if container.changed or self._emulator.log.stores(container.inode):
             return 0
         return self._emulator.tree.sent_as(container.inode, container.version)
 
     def _is_current(self, container: Container, sent_as: int) -> bool:
-        """Of one that the servers have got: whether the file is still like that, and only the name
-        of the container was old."""
+        """Whether a sent container is still current, and only its name is stale; if so, rename
+        it."""
         inode = self._emulator.tree.inode(container.inode)
         if inode is None or inode.data_version != sent_as:
             return False
@@ -253,8 +252,8 @@ class Leftovers:
         return True
 
     def _was_unsynced(self, container: Container) -> bool:
-        """Whether the machine stopped before these changes were synced, and the servers have the
-        content that the log knows. Any part of the changes may be there."""
+        """Whether the machine crashed before these changes were synced, while the servers have the
+        version in the log. The container may hold any part of the changes."""
         inode = self._emulator.tree.inode(container.inode)
         if self._is_same_boot or inode is None or not inode.links:
             return False
@@ -267,8 +266,8 @@ class Leftovers:
         return not (is_new or was_synced(container))
 
     async def _take_over(self, container: Container) -> None:
-        """A file was being written, in place, when the process was killed or the machine stopped.
-        As on a local disk, it has what was written."""
+        """Adopt a file that was being written in place at a process or machine crash. As on a local
+        disk, the file contains what was written."""
         container.take_file()
         checksum = await checksum_read(container)
         inode, version, size = container.inode, container.version, container.size
@@ -282,14 +281,14 @@ class Leftovers:
         container.close()
 
     def _is_as_before(self, found: Ancestor) -> bool:
-        """Whether the end came before any byte was changed: then others cannot conflict with it."""
+        """Whether the crash came before any byte changed, so that no conflict is possible."""
         ancestors, inode = self._containers.ancestors, self._emulator.tree.inode(found.inode)
         is_current = inode is not None and inode.data_version == found.version
         return is_current and ancestors is not None and ancestors.has(found)
 
 
 async def verify(containers: Containers) -> None:
-    """Check everything that only this machine has. What is damaged is kept aside, and told."""
+    """Verify all local-only data. Damaged files are quarantined and reported."""
     for container in containers.only_here():
         if container.verified or container is not containers.newest(container.inode):
             continue

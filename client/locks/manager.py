@@ -1,14 +1,14 @@
 """The lock manager: acquires and releases locks of this mount's session, and reports lost ones.
 
-A lock is held here when its application is told. Until then an *attempt* carries it, in a task of
-its own. An application that is interrupted meanwhile must not hold the lock, so a grant is released
-again, even when it comes late. All requests about a lock belong to one session and are never sent
-in a later one, which has other locks.
+A lock counts as held once its application is notified. Until then it belongs to an *attempt*, which
+runs in its own task. An application that is interrupted meanwhile must not hold the lock, so even a
+late grant is released again. All requests about a lock belong to one session and are never sent in
+a later one, which has other locks.
 
 Released locks need not be reported at once (`cached.py`).
 
-Replies about one holder are processed in the order in which the servers gave them (``_in_turn``):
-otherwise a lock that counts as released here might be held for ever.
+Replies about one holder are processed in the order in which the servers sent them (``_in_turn``).
+Otherwise a lock that counts as released locally might be held forever.
 """
 
 import logging
@@ -38,24 +38,23 @@ from .table import Holder, LockTable, Piece
 log = logging.getLogger(__name__)
 
 KEPT_S = 1.0
-"""A lock that was released here is reported within this time, since people ask the servers who
-holds what."""
+"""A local release is reported within this time, because users query the servers for lock
+holders."""
 
 WITHDRAW_TIMEOUT_S = 2.0
-"""An interrupted caller waits so long until the servers know; then that goes on in the
+"""How long an interrupted caller waits for the withdrawal, which then continues in the
 background."""
 
 Prepare = Callable[[LockAnswer], Awaitable[None]]
-"""Called under a new lock before its application is told. After a TideError the lock is
-released."""
+"""Called under a new lock before its application is notified. A TideError releases the lock."""
 
 Loss = Callable[[set[int], set[int]], None]
-"""Called when the session has expired: with the files on which applications held locks, and those
-for which this mount had the turn to append."""
+"""Called when the session has expired, with the files on which applications held locks, and the
+files on which this mount held the append lock."""
 
 
 class LockRequest(NamedTuple):
-    """A lock that an application asks for. ``handle``: the open file, 0 for none."""
+    """A lock that an application requests. ``handle``: the open file, 0 for none."""
 
     holder: Holder
     exclusive: bool
@@ -70,14 +69,14 @@ class LockRequest(NamedTuple):
 
 
 class _Attempt:
-    """The attempt to acquire one lock. ``news``: it was granted, given up, or lost."""
+    """The attempt to acquire one lock. ``news`` is set when it is granted, abandoned or lost."""
 
     def __init__(self, wanted: LockRequest, prepare: Prepare) -> None:
         self.wanted = wanted
         self.prepare = prepare
         self.session = 0
         self.claim = 0
-        """The number of the exclusive promise on the file when the servers were asked, or 0."""
+        """The number of the write lease on the file when the request was sent, or 0."""
         self.waited = False
         self.given_up = False
         self.lost = False
@@ -89,34 +88,34 @@ class _Attempt:
         self.before: list[Piece] = []
 
     def give_up(self) -> None:
-        """Its application was interrupted."""
+        """Abandon the attempt, because its application was interrupted."""
         self.given_up = True
         self.news.set()
 
     def lose(self) -> None:
-        """Its session has expired."""
+        """Fail the attempt, because its session has expired."""
         self.lost = True
         self.news.set()
 
     def move(self, session: int) -> None:
-        """Ask again, in this session."""
+        """Make the attempt repeat its request in this session."""
         self.session = session
         self._moved = True
         self.news.set()
 
     def has_moved(self) -> bool:
-        """Whether it must ask again. What others have answered before does not count."""
+        """Whether the request must be repeated. Earlier replies are void."""
         return self._moved
 
     def begin(self, session: int) -> None:
-        """It is about to ask."""
+        """Prepare to send the request in this session."""
         self.session = session
         if self._moved:
             self._moved, self.news = False, trio.Event()
             self.check()
 
     def check(self) -> None:
-        """TideError when the lock must not be held."""
+        """Raise TideError if the lock must not be held."""
         if self.lost:
             raise TideError(
                 Code.DEVICE_ERROR, f"session {self.session} has expired, and with it this lock"
@@ -150,27 +149,26 @@ class LockManager:
         self.held = LockTable()
         self.cached = CachedLocks(self.held, claim)
         self.session = 0
-        """In which the locks are held."""
+        """The session in which the locks are held."""
         self._meta = meta
         self._nursery = nursery
         self._claim = claim
         self._on_change = on_change
         self._on_loss = on_loss
         self._timeout_ms = timeout_ms
-        self._attempts: dict[_Attempt, None] = {}  # in the order of their losses
+        self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
         self._tickets: dict[int, _Attempt] = {}
         self._early: set[int] = set()  # granted before the reply with the ticket was read
         self._turns: dict[Holder, _Turn] = {}
         self._polling = False
         self._poll_now = trio.Event()
         self.released: dict[int, float] = {}
-        """Files with released locks that the servers do not know yet, and the time of the last
-        release."""
+        """Files with unreported lock releases, each with the time of the last release."""
 
-    # --- without the servers
+    # --- local operations
 
     def lock_here(self, wanted: LockRequest) -> bool:
-        """Acquire the lock at once, if the servers still count it as held. Whether that was
+        """Acquire a lock at once if the servers still count it as held. Return whether that was
         possible."""
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
         if wanted.holder in self._turns or not self.cached.lock(
@@ -181,8 +179,8 @@ class LockManager:
         return True
 
     def unlock_here(self, holder: Holder, start: int, end: int) -> bool:
-        """Release the lock at once and report it later, if nobody waits for it. Whether that was
-        possible."""
+        """Release a lock at once and report it later, if no attempt waits for the file. Return
+        whether that was possible."""
         inode = holder.inode
         if holder in self._turns or any(one.wanted.holder.inode == inode for one in self._attempts):
             return False
@@ -211,7 +209,7 @@ class LockManager:
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
-                return  # all its locks are gone
+                return  # all locks of the session have ended
 
     async def _report_soon(self) -> None:
         while self.released:
@@ -224,15 +222,16 @@ class LockManager:
             except TideError as error:
                 log.info("released locks of inode %d cannot be reported yet: %s", inode, error)
                 self.released[inode] = trio.current_time()
-            if self.released[inode] == since:  # until then the file must stay exclusive
+            if self.released[inode] == since:  # until then the write lease must be retained
                 del self.released[inode]
 
     # --- for applications
 
     async def acquire(self, wanted: LockRequest, prepare: Prepare) -> bool:
-        """Return when the lock is held and ``prepare`` is done; whether it had to wait.
+        """Acquire a lock and run ``prepare``. Return whether it had to wait.
 
-        WOULD_BLOCK, DEADLOCK; never INTERRUPTED: a caller that is cancelled does not hold it.
+        Raises WOULD_BLOCK or DEADLOCK, but never INTERRUPTED: a cancelled caller does not hold the
+        lock.
         """
         attempt = _Attempt(wanted, prepare)
         self._attempts[attempt] = None
@@ -253,10 +252,10 @@ class LockManager:
         raise attempt.outcome or TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
 
     async def release(self, holder: Holder, start: int, end: int) -> None:
-        """Release all locks of ``holder`` in a range. Nothing is sent when it holds none.
+        """Release all locks of ``holder`` in a range. Nothing is sent if it holds none.
 
-        If this is cancelled the locks are released all the same, as soon as possible. NO_LOCKS when
-        that would split a lock in two and there are too many: then nothing changes.
+        If the call is cancelled, the locks are still released as soon as possible. Raises NO_LOCKS,
+        and changes nothing, if splitting a lock would exceed the limit on locks.
         """
         if not self.concerns(holder):
             return
@@ -284,7 +283,7 @@ class LockManager:
             await event.wait()
 
     def concerns(self, holder: Holder) -> bool:
-        """Whether it holds locks, or a request about it is in flight."""
+        """Whether a holder has locks, or a request in flight."""
         return self.cached.known.holds(holder) or holder in self._turns
 
     async def confirm_session(self) -> None:
@@ -298,11 +297,11 @@ class LockManager:
     # --- session events
 
     def linked(self) -> None:
-        """Notices may be lost."""
+        """Poll for grants after a reconnection, because notifications may have been lost."""
         self._poll_now.set()
 
     def granted(self, notice: LocksGranted) -> None:
-        """Locks that were waited for are granted."""
+        """Wake the attempts whose locks were granted."""
         for ticket, _ in notice.grants:
             attempt = self._tickets.get(ticket)
             if attempt is not None:
@@ -311,7 +310,7 @@ class LockManager:
                 self._early.add(ticket)
 
     def expired(self, session: int) -> None:
-        """That session has expired, with all its locks."""
+        """Drop the locks and attempts of an expired session."""
         for attempt in self._attempts:
             if attempt.session == session:
                 attempt.lose()
@@ -326,10 +325,10 @@ class LockManager:
         for inode in locked | turns:
             self._on_change(inode)
 
-    # --- between the servers and this machine (HeldLocks)
+    # --- moving locks between the servers and the emulator (HeldLocks)
 
     def requests(self) -> list[SetLock]:
-        """Requests that would get all held locks again."""
+        """The requests that would reacquire all held locks."""
         return [
             SetLock(
                 *holder, bool(piece.exclusive), piece.start, piece.end, False, self._pid(holder)
@@ -344,7 +343,7 @@ class LockManager:
         return self.cached.pids.get(holder, 0)
 
     def wanted(self) -> list[SetLock]:
-        """The requests of applications that wait."""
+        """The requests of waiting applications."""
         return [attempt.wanted.request() for attempt in self._attempts]
 
     def moved(self, session: int, answers: Sequence[tuple[SetLock, LockAnswer | None]]) -> None:
@@ -425,7 +424,7 @@ class LockManager:
             try:
                 answer = await self._meta.call(request, session=attempt.session)
             except TideError as error:
-                # If the session had expired before, the attempt goes on in the next one.
+                # If the session had already expired, the attempt continues in the next one.
                 if error.code is not Code.SESSION_EXPIRED or attempt.lost:
                     raise
             else:
@@ -433,9 +432,9 @@ class LockManager:
                     return answer
 
     async def _wait(self, attempt: _Attempt, ticket: int) -> LockAnswer | None:
-        """The outcome, also of an attempt that was given up. Without a token the lock is not held:
+        """Wait for the outcome, even of an abandoned attempt. Without a token the lock is not held:
         the attempt was withdrawn in time, or another thread of the process has released the lock.
-        None: ask again."""
+        None: repeat the request."""
         self._tickets[ticket] = attempt
         self._start_polling()
         try:
@@ -471,16 +470,16 @@ class LockManager:
         self._on_change(wanted.holder.inode)
 
     def _release_for_conversion(self, wanted: LockRequest) -> None:
-        """flock(2) converts a lock by releasing it first. So it is gone when the other mode cannot
-        be had."""
+        """Drop a flock(2) lock whose conversion was not granted: flock converts by releasing
+        first."""
         if wanted.holder.kind is LockKind.WHOLE:
             self.held.unlocked(wanted.holder, wanted.start, wanted.end)
             self.cached.unlocked(wanted.holder, wanted.start, wanted.end)
             self._on_change(wanted.holder.inode)
 
     async def _restore(self, attempt: _Attempt) -> None:
-        """The application was not told of the lock: restore the locks it had before, as far as that
-        needs no waiting."""
+        """Undo a lock of which the application was not notified: restore its previous locks, as far
+        as that needs no waiting."""
         if attempt.lost:
             return
         wanted = attempt.wanted
@@ -497,7 +496,7 @@ class LockManager:
                 self._on_change(wanted.holder.inode)
 
     async def _downgrade_there(self, holder: Holder, start: int, end: int) -> int:
-        """Convert a lock to shared mode on the servers; its token."""
+        """Convert a lock to shared mode on the servers. Return its token."""
         pid = self.cached.pids.get(holder, 0)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
         answer = await self._meta.call(request, session=self.session)
@@ -510,8 +509,8 @@ class LockManager:
         self._on_change(holder.inode)
 
     async def _unlock_there(self, holder: Holder, start: int, end: int) -> None:
-        """Release a lock on the servers. Repeated while their disks are full: otherwise the lock
-        would be held, for nobody, until the session ends."""
+        """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
+        stay held, unused, until the session ends."""
         session, is_full = self.session, True
         while is_full:
             is_full = False
@@ -538,7 +537,7 @@ class LockManager:
             if not turn.users:
                 del self._turns[holder]
 
-    # --- polling for grants whose notices may be lost
+    # --- polling for grants whose notifications may be lost
 
     def _start_polling(self) -> None:
         if not self._polling:

@@ -1,8 +1,8 @@
 """A table of the locks of one session. Pure.
 
-There are two: the locks that applications hold, and those that the servers know. The servers have
-the same table for all sessions. Here it says which locks end with a close, which requests are not
-needed, and which fencing token the writes to a file carry.
+A mount has two tables: the locks that applications hold, and those recorded on the servers. The
+servers have the same table for all sessions. The mount's tables determine which locks end with a
+close, which requests are unnecessary, and which fencing token the writes to a file carry.
 """
 
 from typing import NamedTuple
@@ -29,7 +29,7 @@ class Piece(NamedTuple):
 
 
 class _Held:
-    """The locks of one holder. ``handles``: the open files through which it got them."""
+    """The locks of one holder. ``handles``: the open files through which it acquired them."""
 
     __slots__ = ("exclusive", "handles", "shared", "token")
 
@@ -58,7 +58,7 @@ class LockTable:
         }
 
     def holds(self, holder: Holder) -> bool:
-        """Whether it holds any lock."""
+        """Whether a holder has any lock."""
         return holder in self._files.get(holder.inode, ())
 
     def holders(self, inode: int) -> list[Holder]:
@@ -66,7 +66,7 @@ class LockTable:
         return list(self._files.get(inode, ()))
 
     def covers(self, holder: Holder, piece: Piece) -> bool:
-        """Whether it has locked all of a range, at least in that mode."""
+        """Whether a holder has locked all of a range, in at least that mode."""
         held = self._find(holder)
         if held is None:
             return False
@@ -78,12 +78,12 @@ class LockTable:
         return held.exclusive.count(start, end) + held.shared.count(start, end) == end - start
 
     def token_of(self, holder: Holder) -> int:
-        """The highest token of its locks."""
+        """The highest token of a holder's locks."""
         held = self._find(holder)
         return 0 if held is None else held.token
 
     def holds_exclusively(self, holder: Holder) -> bool:
-        """Whether it holds an exclusive lock."""
+        """Whether a holder has an exclusive lock."""
         held = self._find(holder)
         return held is not None and bool(held.exclusive)
 
@@ -97,7 +97,7 @@ class LockTable:
         return token
 
     def through(self, inode: int, handle: int) -> list[Holder]:
-        """The holders that got locks through this open file and still have some."""
+        """The holders that acquired locks through this open file and still have some."""
         held = self._files.get(inode, {})
         return [holder for holder in held if handle in held[holder].handles]
 
@@ -113,8 +113,7 @@ class LockTable:
         return sorted(pieces)
 
     def granted(self, holder: Holder, piece: Piece, token: int, handle: int) -> None:
-        """It has locked a range, whatever it had there before. ``handle`` 0: without an open
-        file."""
+        """Record a lock, replacing the holder's locks in that range. ``handle`` 0: no open file."""
         holders = self._files.setdefault(holder.inode, {})
         held = holders.get(holder)
         if held is None:
@@ -129,7 +128,7 @@ class LockTable:
             held.handles.add(handle)
 
     def unlocked(self, holder: Holder, start: int, end: int) -> None:
-        """It has no locks in a range any more."""
+        """Remove a holder's locks in a range."""
         held = self._find(holder)
         if held is None:
             return
@@ -141,7 +140,7 @@ class LockTable:
                 del self._files[holder.inode]
 
     def clear(self) -> None:
-        """The session has expired."""
+        """Drop all locks, because the session has expired."""
         self._files.clear()
 
     def _find(self, holder: Holder) -> _Held | None:

@@ -1,1 +1,2 @@
-"""The client modify log: changes that are made here first, and sent to the servers soon after."""
+"""The write-back log: changes that are applied locally first, and sent to the servers soon
+after."""

@@ -1,8 +1,8 @@
-"""The budgets of this mount: how much usage it may add in advance under quotas. Pure.
+"""Tracks the budgets of this mount: how much quota its write-back may use. Pure.
 
-The metaservers reduce a budget by the growth of the usage when they apply a batch. This side
-subtracts each increase when the change is made, and adds nothing for a decrease. So it never counts
-on more than is reserved. See `fs/messages/quotas.py`.
+The metaservers reduce a budget by the growth in usage when they apply a batch. The client subtracts
+each increase when the change is made, and adds nothing for a decrease. So it never relies on more
+than is reserved. See `fs/messages/quotas.py`.
 """
 
 from collections.abc import Mapping
@@ -14,17 +14,18 @@ from ...fs.ports.clock import Clock
 from ...fs.replicated_limits import BUDGETS_MAX
 
 Charges = dict[Owner, Used]
-"""The increase for each owner whose usage a change affects. A decrease is an increase of 0: it also
-needs a budget, so that the leader knows whom to ask before it refuses another writer."""
+"""The increase for each owner whose usage a change affects. A decrease counts as an increase of 0:
+it also needs a budget, so that the leader knows which session to recall before it refuses another
+writer."""
 
 ASK_AGAIN_NS = 10**9
-"""The pause after a request that has not helped."""
+"""The pause after an unsuccessful request."""
 IDLE_MS = 10_000
-"""Budgets that were not used for so long are given back."""
+"""Budgets that are unused for this long are returned."""
 
 
 def charges_of(scope: Scope, before: Attributes | None, after: Attributes | None) -> Charges:
-    """The charges for a change of one inode. None: it does not exist."""
+    """The charges for a change of one inode. None stands for an inode that does not exist."""
     net: dict[Owner, Used] = {}
     for attributes, sign in ((before, -1), (after, 1)):
         if attributes is not None:
@@ -51,7 +52,7 @@ class _Budget:
 
 
 class Budgets:
-    """All budgets of the present session. One request for more is in flight at a time."""
+    """All budgets of the current session. At most one request for more is in flight."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -73,7 +74,7 @@ class Budgets:
         return bool(self._wanted)
 
     def cover(self, charges: Mapping[Owner, Used]) -> bool:
-        """Whether the budgets suffice. Those that do not are wanted."""
+        """Whether the budgets cover the charges. Insufficient budgets are marked for renewal."""
         covered = True
         for owner, amount in charges.items():
             budget = self._held.get(owner)
@@ -84,7 +85,7 @@ class Budgets:
         return covered
 
     def spend(self, charges: Mapping[Owner, Used]) -> None:
-        """A change was made that the budgets cover. A budget is renewed when half of it is used."""
+        """Deduct covered charges. A budget is renewed when half of it is used."""
         for owner, amount in charges.items():
             budget = self._held[owner]
             budget.left = budget.left.minus(amount)
@@ -97,8 +98,8 @@ class Budgets:
             self._wanted[owner] = None
 
     def request(self, *, anew: bool = False) -> ReserveBudgets:
-        """The request for the wanted budgets; ``anew``: in place of all others. All changes that
-        were made until now must reach the servers before it."""
+        """The request for the wanted budgets; with ``anew`` they replace all others. All changes
+        made so far must reach the servers before the request."""
         owners = list(self._wanted)
         if anew or len({*self._held, *owners}) > BUDGETS_MAX:
             self._held.clear()
@@ -109,7 +110,7 @@ class Budgets:
         return ReserveBudgets(owners, anew=not self._held)
 
     def answered(self, granted: Mapping[Owner, Used]) -> None:
-        """The outcome of the request; empty if it has failed. The amounts may not reflect the
+        """Record the outcome of the request; empty if it failed. The amounts may not reflect the
         changes that were made since the request."""
         now_ns = self._clock.monotonic_ns()
         self._paused = {owner: end_ns for owner, end_ns in self._paused.items() if end_ns > now_ns}
@@ -122,7 +123,7 @@ class Budgets:
         self._asked = {}
 
     def void(self) -> None:
-        """All budgets end, also those that the request in flight will be granted."""
+        """Drop all budgets, including those that the request in flight will be granted."""
         self._held.clear()
         self._wanted.clear()
         self._asked = {}

@@ -1,33 +1,35 @@
-"""Files that are overwritten in place and synced again and again: databases, and their logs. Pure.
+"""Tracks files that are repeatedly overwritten in place and synced, such as databases. Pure.
 
-fdatasync(2) promises that the bytes can be read again, not when they were written. So once the
-servers know that a file is one of these, an fdatasync syncs its bytes on the chunkservers only, and
-the change of its attributes goes with the next batch of the modification log. If the client dies
-before that, the servers raise the file's data version themselves, so that nobody uses what was
-cached of it (see `metaserver/state/entries.py`, DoubtChunks).
+fdatasync(2) guarantees that the data can be read again, but not its timestamps. So once such a file
+is registered with the servers, an fdatasync only syncs its data on the chunkservers, and the
+attribute change goes with the next batch of the write-back log. If the client dies before that, the
+servers increment the file's data version themselves, so that no client uses stale cached data (see
+`metaserver/state/entries.py`, DoubtChunks).
 """
 
 from ...fs.limits import OVERWRITTEN_MAX
 
 
 class InPlaceSyncs:
-    """Which files the servers know as such, and which to name in the next batch."""
+    """The files that are registered with the servers, and those to register in the next batch."""
 
     def __init__(self) -> None:
         self._synced: set[int] = set()
         """Files that were synced since the last batch was made."""
         self._known: set[int] = set()
-        """Files that the servers certainly know."""
+        """Files that are certainly registered."""
         self._sent: set[int] = set()
 
     def synced(self, inode: int) -> bool:
-        """A file is synced. Whether the servers know it, so that syncing its bytes is enough."""
+        """Record a sync. Return whether the file is registered, so that syncing its data
+        suffices."""
         if len(self._synced) < OVERWRITTEN_MAX:
             self._synced.add(inode)
         return inode in self._known
 
     def next_batch(self, *, more: bool) -> list[int]:
-        """The files to name in the next batch. ``more``: the log has changes that do not fit it."""
+        """The files to register in the next batch. ``more``: the log has changes beyond that
+        batch."""
         self._sent = self._synced | self._known if more else self._synced
         self._synced = set()
         if len(self._sent) > OVERWRITTEN_MAX:
@@ -36,9 +38,9 @@ class InPlaceSyncs:
         return sorted(self._sent)
 
     def done(self) -> None:
-        """The servers have executed that batch."""
+        """Record that the servers have executed the batch."""
         self._known = self._sent
 
     def forget(self) -> None:
-        """The servers know no such file: there is a new session or log."""
+        """Drop all registrations, because there is a new session or log."""
         self._known, self._sent = set(), set()

@@ -1,4 +1,4 @@
-"""The modification log: changes that this client has made and no server knows yet, in order. Pure.
+"""The write-back log: the unsent changes of this client, in order. Pure.
 
 This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). Changes leave it
 from the front, in batches, when the servers have executed them.
@@ -40,25 +40,25 @@ INODE_FIELDS = ("inode", "parent", "new_parent")
 
 
 class BufferedFile(Protocol):
-    """A file whose changed bytes stay here until the log is sent: a `file_io.file.File`."""
+    """A file whose dirty data is buffered until the log is sent: a `file_io.file.File`."""
 
     inode: int
     size: int
 
     def is_stored(self, start: int, end: int) -> bool:
-        """Whether a range lies in chunks that the file has, so that writing there takes no more
-        room."""
+        """Whether a range lies in existing chunks, so that writing to it takes no more space."""
         ...
 
 
 class Record:
     """One change. The emulator takes over the same records when the connection is lost.
 
-    ``before``: its inode as it was, None for an inode that it creates; for a change that removes a
-    name, the inode of that name. ``after``: all inodes that it changes, as they are then.
+    ``before``: the previous attributes of its inode, or None if it creates the inode; for a
+    removal, those of the unlinked inode. ``after``: the resulting attributes of all inodes that it
+    changes.
 
-    ``request`` None: the change is bytes of ``file`` (a ``BufferedFile``), which is too large for
-    its inode. The Commit that they need is made when the chunkservers have them.
+    If ``request`` is None, the change is a write to ``file`` (a ``BufferedFile``), which is too
+    large to be stored inline. Its Commit is built when the chunkservers have the data.
     """
 
     __slots__ = ("after", "before", "file", "kept_bytes", "payload", "request", "time_ns")
@@ -82,12 +82,12 @@ class Record:
 
     @property
     def made_inode(self) -> int:
-        """The inode that it creates; 0: it creates none."""
+        """The inode that the change creates; 0: none."""
         return self.after[0].inode if isinstance(self.request, MAKING) else 0
 
     @property
     def whole_file_request(self) -> Change[Any]:
-        """Its request, in a mode that sends whole files: buffered bytes count as a Publish."""
+        """The request in a mode that sends whole files: buffered data counts as a Publish."""
         if self.request is not None:
             return self.request
         after = self.after[0]
@@ -95,20 +95,20 @@ class Record:
 
     @property
     def deletes(self) -> bool:
-        """Whether it removes a name, or gives it to another inode."""
+        """Whether the change removes a name, or gives it to another inode."""
         if isinstance(self.request, Rename):
             return len(self.after) > 3
         return isinstance(self.request, Unlink | RemoveDirectory)
 
     @property
     def changes_owner(self) -> bool:
-        """Whether it gives its inode another user or group."""
+        """Whether the change gives its inode another user or group."""
         before, after = self.before, self.after[0]
         return before is not None and (before.uid, before.gid) != (after.uid, after.gid)
 
     @property
     def reply(self) -> Message:
-        """What the servers answer to it."""
+        """The predicted reply."""
         first, *others = self.after
         if isinstance(self.request, Rename):
             return RenameDone(first, others[0], others[1], others[2] if others[2:] else None)
@@ -119,7 +119,7 @@ class Record:
         return Node(first)
 
     def made(self, request: Change[Any], *, is_alone: bool) -> Made:
-        """The change for the wire. ``is_alone``: no other client can have changed its inodes."""
+        """The change in wire form. ``is_alone``: no other client can have changed its inodes."""
         inode, base = self.made_inode, 0
         if not is_alone and self.before is not None:
             inode, base = self.before.inode, self.before.change
@@ -127,13 +127,13 @@ class Record:
         return Made(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
 
     def refusable(self) -> Made:
-        """A change that the servers refuse, in place of bytes that are outdated."""
+        """A change that the servers refuse, sent in place of stale data."""
         inode = self.after[0].inode
         fields = list(as_sent(Commit(inode, 0, None, [], [], 0, False)))
         return Made(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
-        """Some inodes have new numbers."""
+        """Translate the inode numbers of the record."""
         if self.request is not None:
             self.request = renumbered(self.request, lambda inode: numbers.get(inode, inode))
         if self.before is not None:
@@ -141,7 +141,7 @@ class Record:
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
 
     def __str__(self) -> str:
-        """For people: the kind of change, and its name or inode."""
+        """The kind of change and its name or inode, for messages."""
         if self.request is None:
             return f"a write to inode {self.after[0].inode}"
         what = type(self.request).__name__
@@ -164,8 +164,8 @@ def _renumbered(attributes: Attributes, numbers: Mapping[int, int]) -> Attribute
 
 
 class SentBatch(NamedTuple):
-    """The servers may have applied the first ``changes`` records, all or none, as this batch of
-    this log."""
+    """A batch in doubt: the servers have applied either all or none of the first ``changes``
+    records, as this batch of this log."""
 
     log: int
     batch: int
@@ -173,22 +173,22 @@ class SentBatch(NamedTuple):
 
 
 class Staged(msgspec.Struct, frozen=True):
-    """A Commit in a batch. ``done`` is called with the file's attributes after it; None: it was not
-    executed, or nobody knows."""
+    """A Commit in a batch. ``done`` is called with the file's resulting attributes, or with None if
+    the Commit was not executed or is in doubt."""
 
     request: Commit
     done: Callable[[Attributes | None], None]
     done_again: Callable[[Attributes | None], None]
-    """The same for a later Commit of the same bytes, which is empty."""
+    """The ``done`` callback for a later, empty Commit of the same data."""
 
     def repeated(self) -> "Staged":
-        """That later Commit."""
+        """The later, empty Commit of the same data."""
         empty = Commit(self.request.inode, 0, None, [], [], 0, data_changed=True)
         return Staged(empty, self.done_again, self.done_again)
 
 
 class Stage(Protocol):
-    """Writes the bytes of a record's file to the chunkservers: see ``Writer.stage``."""
+    """Writes the data of a record's file to the chunkservers: see ``Writer.stage``."""
 
     def __call__(
         self, file: Any, before: Attributes, *, alone: bool, again: bool
@@ -197,18 +197,18 @@ class Stage(Protocol):
 
 
 class ModificationLog:
-    """The changes that no server knows."""
+    """The unsent changes of one mount."""
 
     def __init__(self) -> None:
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
         self._made: set[int] = set()
         self.kept: dict[int, int] = {}
-        """The files with bytes that need chunks: how many records stand for them."""
+        """The files with buffered data that needs chunks, each with its number of records."""
         self._transferred: set[int] = set()
-        """The files in the log that have got another user or group after buffered bytes."""
+        """The files whose user or group has changed after a buffered write."""
         self._written: dict[int, Record] = {}
-        """By inode, the record for its bytes, if nothing has changed the inode since."""
+        """By inode, the record of its buffered data, if nothing has changed the inode since."""
         self.count = 0
         self.bytes = 0
         self.taken = 0
@@ -218,7 +218,7 @@ class ModificationLog:
 
     @property
     def end(self) -> int:
-        """How many changes there were in all."""
+        """The number of changes that were ever added."""
         return self.taken + self.count
 
     def add(self, record: Record) -> None:
@@ -241,19 +241,19 @@ class ModificationLog:
             self._transferred.add(inode)
 
     def written(self, inode: int) -> Record | None:
-        """The record for the bytes of a file, if nothing has changed the inode since and the record
-        is not being sent."""
+        """The record of a file's buffered data, if nothing has changed the inode since and the
+        record is not being sent."""
         return self._written.get(inode)
 
     def is_overwritten(self, inode: int) -> bool:
-        """Whether the log holds only bytes of a file that replace others, without a new size."""
+        """Whether the only logged change of a file overwrites data without changing its size."""
         record = self._written.get(inode)
         if record is None or record.before is None or self._touched[inode] > 1:
             return False
         return record.before.size == record.after[0].size
 
     def grow(self, record: Record, more_bytes: int) -> None:
-        """A record stands for so many more bytes that are buffered here."""
+        """Account for more buffered data in a record."""
         record.kept_bytes += more_bytes
         self.bytes += more_bytes
 
@@ -266,11 +266,11 @@ class ModificationLog:
         return self.taken < self._deletions_end
 
     def is_new(self, inode: int) -> bool:
-        """Whether the inode is created by the log, so that no server knows it."""
+        """Whether the log creates the inode, so that it does not exist on the servers yet."""
         return inode in self._made
 
     def is_transferred(self, inode: int) -> bool:
-        """Whether the log may have buffered bytes of a file for a previous user or group."""
+        """Whether the log may have buffered data of a file for a previous user or group."""
         return inode in self._transferred
 
     def touched(self) -> list[int]:
@@ -282,7 +282,7 @@ class ModificationLog:
         return list(self._made)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
-        """Inodes that the log creates have new numbers."""
+        """Translate the numbers of inodes that the log creates."""
         for record in self._records:
             record.renumber(numbers)
         self._made = {numbers.get(inode, inode) for inode in self._made}
@@ -292,7 +292,7 @@ class ModificationLog:
         _move(self._written, numbers)
 
     def next_batch(self) -> list[Record]:
-        """The first changes, as many as are sent at once. Their records do not change any more."""
+        """The first changes, as many as fit in a batch. Their records are frozen."""
         batch: list[Record] = []
         size_bytes = 0
         for record in islice(self._records, REINTEGRATED_AT_ONCE_MAX):
@@ -305,7 +305,7 @@ class ModificationLog:
         return batch
 
     def done(self, batch: Iterable[Record]) -> None:
-        """The servers have these changes, the first ones."""
+        """Remove the first changes, which the servers have applied."""
         for record in batch:
             first = self._records.popleft()
             assert first is record, "changes leave in their order"
@@ -321,7 +321,7 @@ class ModificationLog:
         self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:
-        """Take all changes out, because this machine keeps them in another place."""
+        """Remove and return all changes, for the offline log."""
         records = list(self._records)
         self.done(records)
         self._written.clear()

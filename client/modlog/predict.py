@@ -1,9 +1,9 @@
-"""Predicts replies to changes of inodes that this client holds exclusively. Pure.
+"""Predicts the replies to changes of inodes under a write lease. Pure.
 
-Such a change can be made here and sent later (`fs/messages/leases.py` says what an exclusive
-promise is). Where no reply is predicted the metaservers are asked, so rare cases are left out. A
-prediction must equal the reply of `metaserver/state/operations` field by field, since the client
-continues from it; a test compares the two.
+Such a change can be applied locally and sent later (`fs/messages/leases.py` defines write leases).
+A request without a prediction goes to the metaservers, so rare cases are omitted. A prediction must
+equal the reply of `metaserver/state/operations` field by field, because the client continues from
+it; a test compares the two.
 """
 
 from collections.abc import Callable
@@ -41,59 +41,59 @@ SYMLINK_MODE = 0o777
 
 
 class ExclusiveView:
-    """What is certain about inodes that this client holds exclusively: a view of the caches."""
+    """A view of the caches that shows only what write leases guarantee."""
 
     def __init__(
         self, attributes: AttributesCache, names: DentryCache, is_inline: Callable[[int], bool]
     ) -> None:
-        """``is_inline``: whether the bytes of such a file are certainly in its inode."""
+        """``is_inline``: whether the data of a file is certainly stored in its inode."""
         self.is_inline = is_inline
         self._attributes = attributes
         self._names = names
 
     def attributes(self, inode: int) -> Attributes | None:
-        """The attributes, if the inode is held exclusively, no change of it is under way, and the
+        """The attributes, if the inode is under a write lease, has no change in flight, and the
         effect of a change can be predicted."""
         known = self._attributes.held(inode)
         return None if known is None or known.changing or known.limited else known.attributes
 
     def lookup(self, parent: int, name: bytes) -> int | Absence | None:
-        """The inode of a name in a directory that is held exclusively. None: it is not known, or it
-        may be the root of another volume, which cannot be removed or renamed (EBUSY)."""
+        """The inode of a name in a directory under a write lease. None if it is not cached, or may
+        be the root of another volume, which cannot be removed or renamed (EBUSY)."""
         found = self._names.get(parent, name)
         return None if isinstance(found, int) and not self.in_one_volume(parent, found) else found
 
     def scope(self, inode: int) -> Scope:
-        """The scope of an inode that is or was held exclusively."""
+        """The scope of an inode that is or was under a write lease."""
         known = self._attributes.peek(inode)
         return ROOT_SCOPE if known is None else known.scope
 
     def in_one_volume(self, inode: int, other: int) -> bool:
-        """Whether two such inodes are in the same volume. No name leads across (EXDEV)."""
+        """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""
         return self.scope(inode).volume == self.scope(other).volume
 
 
 class Prediction(NamedTuple):
-    """``before``: see ``log.Record``."""
+    """A predicted reply. ``before``: see ``log.Record``."""
 
     reply: Message
     before: Attributes | None
 
 
 Predictor = Callable[[ExclusiveView, Any, int, int], Prediction | None]
-"""(what is certain, request, time of the change, number for a new inode)"""
+"""The arguments are the view, the request, the time of the change and a new inode's number."""
 
 
 def predict(
     view: ExclusiveView, request: Change[Any], now_ns: int, number: int
 ) -> Prediction | None:
-    """The reply to ``request``; None: the metaservers must be asked."""
+    """The reply to ``request``; None if it must be sent to the metaservers."""
     predictor = _PREDICTORS.get(type(request))
     return None if predictor is None else predictor(view, request, now_ns, number)
 
 
 def _with_entries(directory: Attributes, more: int, now_ns: int, changes: int = 1) -> Attributes:
-    """A directory after ``changes`` changes of its names, which added ``more`` of them."""
+    """A directory after ``changes`` entry changes, which added ``more`` entries."""
     return replace(
         directory,
         size=directory.size + more,
@@ -116,7 +116,7 @@ def _directory_without(view: ExclusiveView, parent: int, name: bytes) -> Attribu
     return directory
 
 
-# --- requests that make an inode -----------------------------------------------------------------
+# --- requests that create an inode ---------------------------------------------------------------
 
 
 def _new_inode(
@@ -178,7 +178,7 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
 
 
 def _entry(view: ExclusiveView, parent: int, name: bytes) -> tuple[Attributes, Attributes] | None:
-    """A directory and the inode of a name in it, both held exclusively."""
+    """A directory and the inode of a name in it, if both are under a write lease."""
     directory, number = view.attributes(parent), view.lookup(parent, name)
     if directory is None or not isinstance(number, int) or name in (b".", b".."):
         return None
@@ -208,7 +208,7 @@ def _rmdir(
 
 
 def _rename(view: ExclusiveView, request: Rename, now_ns: int, number: int) -> Prediction | None:
-    """Except exchanges, and directories that move to another parent or replace another one."""
+    """Predict a rename, except exchanges and directories that change parent or replace another."""
     found = _entry(view, request.parent, request.name)
     is_within = view.in_one_volume(request.parent, request.new_parent)
     new_directory = view.attributes(request.new_parent) if is_within else None
@@ -297,7 +297,7 @@ def _commit(view: ExclusiveView, request: Commit, now_ns: int, number: int) -> P
 
 
 def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) -> Prediction | None:
-    """Of a file whose bytes fit the inode and have no hole behind them."""
+    """Predict the Publish of a file whose data fits in the inode and has no trailing hole."""
     inode = view.attributes(request.inode)
     if inode is None or request.source or request.base or request.size > INLINE_MAX_BYTES:
         return None

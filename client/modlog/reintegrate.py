@@ -1,34 +1,32 @@
-"""Reintegration: changes that were made here first are sent to the servers in batches.
+"""Write-back: applies changes locally, and sends them to the servers in batches.
 
-An inode that this client holds exclusively can change without a request. `predict.py` gives the
-reply that the servers would send, and the change goes into the modification log. The log is sent
+An inode under a write lease can be changed without a request. `predict.py` computes the reply that
+the servers would send, and the change goes into the write-back log. The log is sent
 
 - within WRITE_BACK_MS;
 - before fsync(2) of any file or directory returns, and before the mount ends;
 - before a ``Recall`` of an inode in it is answered;
 - before any other change is sent, and any query about an inode in it.
 
-All of the log is sent each time, in order. So nobody sees an effect before its cause, and of a
-client that dies the servers have a prefix of its changes. Bytes of new files that need chunks are
-on the chunkservers before the batch that names them is sent.
+The whole log is sent each time, in order. So no client sees an effect before its cause, and if this
+client dies the servers have a prefix of its changes. Chunk data of new files is on the chunkservers
+before the batch that refers to it is sent.
 
-Under a quota, a change is made here only if the budgets of this mount cover it (`budgets.py`).
+Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`).
 
 The log outlives the session. When the session expires, other clients may change the same inodes.
-Then each change is sent with the version on which it is based, and refused if the inode has another
-one, as in Coda's reintegration. A refused change is lost, and reported: to the log of this process,
-and when the mount ends.
+Each change is then sent with its base version, and is refused if the inode has a different one, as
+in Coda's reintegration. A refused change is lost. It is reported in the process's log, and when the
+mount ends.
 
-Metaservers forget a log that was not used for MODLOG_KEPT_MS; some do so also while its session
-lives. So a log that was not used for hours is replaced before it takes more changes. If a log with
-changes is forgotten all the same, as after a suspension of this machine, its changes are sent in a
-new one.
+Metaservers forget a log that is unused for MODLOG_KEPT_MS; some do so even while its session lives.
+So a log that has been unused for hours is replaced before it takes more changes. If a log with
+changes is forgotten anyway, as after the machine was suspended, its changes are sent in a new log.
 
-One task sends, batch by batch, for all callers. So a caller that is cancelled leaves nothing half
-done.
+One task sends all batches for all callers, so a cancelled caller leaves nothing half done.
 
-In a mode that works without servers, this machine takes over the log when it begins to answer
-itself (``hand_over``). Until the servers answer again there is no log, and nothing is sent.
+In mode ``coda`` the offline log takes over the changes when emulation starts (``hand_over``). Until
+the mount is connected again, there is no write-back log and nothing is sent.
 """
 
 from __future__ import annotations
@@ -95,21 +93,21 @@ _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
 _ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
-"""After these errors a batch is sent again: in another session, or with other chunks."""
+"""After these errors a batch is resent: in another session, or with other chunks."""
 
 SEND_AGAIN_MS = 100
 """The pause before the third attempt, and before each later one."""
 RENEWED_MS = MODLOG_KEPT_MS // 8
-"""A log that was not used for so long is replaced by a new one."""
+"""A log that is unused for this long is replaced."""
 
 Lost = Callable[[list[int], TideError | None], None]
-"""Called when inodes are not as predicted; with the error, if a change of them is lost."""
+"""Called when inodes differ from the prediction; with the error, if a change of them is lost."""
 Renumbered = Callable[[Mapping[int, int]], None]
-"""Called when inodes that no server knows get new numbers: with the old and the new ones."""
+"""Called with the old and new numbers when unsent inodes are renumbered."""
 
 
 class Reintegrator:
-    """Makes changes here, and sends the modification log of one mount."""
+    """Applies changes locally, and sends the write-back log of one mount."""
 
     def __init__(
         self,
@@ -124,14 +122,14 @@ class Reintegrator:
         enabled: bool,
         only_whole_files: bool = False,
     ) -> None:
-        """Not ``enabled``: the log stays empty. ``only_whole_files``: it takes no changes of a part
-        of a file's bytes. ``stage`` must be set before it is used."""
+        """Unless ``enabled``, the log stays empty. ``only_whole_files``: it takes no partial
+        changes of file data. ``stage`` must be set before use."""
         self.enabled = enabled
         self.accepted: Callable[[list[Record]], None] | None = None
-        """Called when the servers have carried out changes as predicted."""
+        """Called when the servers have applied changes as predicted."""
         self.stage: Stage
         self.is_scoped = False
-        """Whether the servers are known to name the scopes of claims."""
+        """Whether the servers are known to report the scopes of write leases."""
         self._meta = meta
         self._clock = clock
         self._view = view
@@ -145,19 +143,19 @@ class Reintegrator:
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
         self._begun_in = 0
-        """The session in which the servers know the log; 0: they may not know it."""
+        """The session in which the log was begun; 0: the servers may have forgotten the log."""
         self._used_ns = 0
-        """When they used it last, or later, by the wall clock: CLOCK_MONOTONIC stops while the
-        machine is suspended (clock_gettime(2))."""
+        """A lower bound for the servers' last use of the log, by the wall clock: CLOCK_MONOTONIC
+        stops while the machine is suspended (clock_gettime(2))."""
         self._is_new_log = False
-        """Whether the previous log was forgotten with the same changes."""
+        """Whether the same changes were in a previous log, which the servers forgot."""
         self._is_exclusive = True
         """Whether no other client can have changed an inode in the log."""
         self._batches = SingleFlight(nursery)
         self._staging = Staging()
         self._only_whole_files = only_whole_files
         self._sent = 0
-        """How many changes may have been carried out as the next batch."""
+        """How many changes may already have been applied as the next batch."""
         self._may_send = trio.Event()
         self._may_send.set()
         self._more = trio.Event()
@@ -167,14 +165,15 @@ class Reintegrator:
         self._free_bytes = 0
         self._free_until_ns = 0
         self._is_free_space_wrong = False
-        """Whether the quota of the root volume may have been taken for the free space."""
+        """Whether the quota of the root volume may have been mistaken for the free space."""
         if enabled:
             meta.go_first(self)
 
     # --- making changes ------------------------------------------------------------------------
 
     def do(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R | None:
-        """Make a change here, and return the reply of the servers; None: they must be asked."""
+        """Apply a change locally and return the predicted reply; None if it must be sent
+        instead."""
         if not self._accepts() or (self._only_whole_files and _is_partial(request)):
             return None
         now_ns = self._clock.wall_ns()
@@ -182,7 +181,7 @@ class Reintegrator:
         if predicted is None:
             return None
         logged: Change[Any] = request
-        if isinstance(logged, Create):  # the server is told that it is open when the promise ends
+        if isinstance(logged, Create):  # the open is reported when the lease ends
             logged = replace(logged, open=False, exclusive=True)
         record = Record(
             logged, b"".join(payload), now_ns, predicted.before, attributes_in(predicted.reply)
@@ -199,7 +198,7 @@ class Reintegrator:
         return cast(R, predicted.reply)
 
     def _charges(self, record: Record) -> Charges:
-        """What a change means for the quotas."""
+        """The quota charges of a change."""
         first = record.after[0]
         scope = self._view.scope(record.after[1].inode if record.made_inode else first.inode)
         if not scope.quotas:
@@ -210,7 +209,7 @@ class Reintegrator:
         return charges_of(scope, next((one for one in record.after if not one.links), None), None)
 
     def _charges_for_bytes(self, known: Attributes, stored_bytes: int) -> Charges:
-        """The same for a file that will store so many bytes."""
+        """The quota charges for growing a file to ``stored_bytes``."""
         scope = self._view.scope(known.inode)
         if not scope.quotas:
             return {}
@@ -235,7 +234,7 @@ class Reintegrator:
             self._more.set()
 
     def can_write(self, inode: int, end: int) -> bool:
-        """Whether a Commit of bytes of this file up to ``end`` can certainly be made here."""
+        """Whether a Commit of this file's data up to ``end`` can certainly be applied locally."""
         if end > INLINE_MAX_BYTES or not self._accepts():
             return False
         known = self._view.attributes(inode)
@@ -246,8 +245,8 @@ class Reintegrator:
         )
 
     def keeps(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
-        """The attributes of a file, if bytes of it may be buffered though they need chunks: it is
-        held exclusively, the cluster has room, and it is certain how much the bytes will take."""
+        """The attributes of a file, if data that needs chunks may be buffered: the file is under a
+        write lease, the cluster has space, and the space that the data will take is known."""
         if not self._accepts() or self._free_bytes < SPACE_TO_KEEP_BYTES:
             return None
         known = self._view.attributes(file.inode)
@@ -263,18 +262,19 @@ class Reintegrator:
             return None
         charges = self._charges_for_bytes(known, self._stored_at(known, max(end, file.size)))
         if charges and self._log.is_transferred(file.inode):
-            return None  # an earlier Commit would take the bytes, and charge the previous owner
+            return None  # an earlier Commit would take the data, and charge the previous owner
         return known if self._is_covered(charges) else None
 
     def _stored_at(self, known: Attributes, size: int) -> int:
-        """How many bytes a file stores when buffered bytes have brought it to this size."""
+        """The stored size of a file after buffered writes have brought it to ``size``."""
         return size if self._log.is_new(known.inode) else known.stored_bytes + size - known.size
 
     def wrote(
         self, file: BufferedFile, known: Attributes, length: int, now_ns: int, mtime_ns: int | None
     ) -> Attributes:
-        """So many bytes were written to such a buffer; the new attributes of the file. ``known``:
-        what ``keeps`` has returned. ``mtime_ns``: the time of the write, if that is not now."""
+        """Record a buffered write of ``length`` bytes, and return the file's new attributes.
+        ``known``: the result of ``keeps``. ``mtime_ns``: the time of the write, if that is not
+        now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
         stored_bytes = self._stored_at(known, size)
@@ -300,16 +300,16 @@ class Reintegrator:
         return after
 
     def may_push(self, inode: int) -> bool:
-        """Whether buffered bytes of a file may go to the chunkservers before their batch: the
-        servers know the file, and no other client can have changed it."""
+        """Whether a file's buffered data may go to the chunkservers before its batch: the file
+        exists on the servers, and no other client can have changed it."""
         return self._is_exclusive and not self._log.is_new(inode)
 
     def volume_of_new(self, inode: int) -> int:
-        """The volume of an inode that no server knows; the root volume for any other inode."""
+        """The volume of an unsent new inode; the root volume for any other inode."""
         return self._view.scope(inode).volume if self._log.is_new(inode) else ROOT
 
     def is_prepared(self, inode: int) -> bool:
-        """Whether an fsync of the file needs to sync its bytes only: see `in_place_sync.py`."""
+        """Whether an fsync of the file needs to sync only its data: see `in_place_sync.py`."""
         return (
             self._view.attributes(inode) is not None
             and self._in_place.synced(inode)
@@ -318,9 +318,9 @@ class Reintegrator:
         )
 
     def _accepts(self) -> bool:
-        """Whether the log accepts changes. It does not while no server is connected, since a recall
-        would not arrive; nor if the servers would not wait for this session to send the log. If
-        they may have forgotten the log, a new one is begun."""
+        """Whether the log accepts changes. It does not without a connection, because a recall would
+        not arrive, nor if the servers would not wait for this session to send the log. If they may
+        have forgotten the log, a new one is begun."""
         accepts = (
             self.enabled
             and self._begun_in == self._meta.session
@@ -340,11 +340,11 @@ class Reintegrator:
 
     @property
     def is_any(self) -> bool:
-        """Whether there are changes that the servers do not know."""
+        """Whether there are unsent changes."""
         return self._log.count > 0
 
     def held(self) -> list[int]:
-        """The inodes that must stay exclusive until the log is sent, also if they are being
+        """The inodes whose write leases must be retained until the log is sent, even if
         recalled."""
         return self._log.touched() if self._is_exclusive else []
 
@@ -359,7 +359,7 @@ class Reintegrator:
         if isinstance(request, GetLayout | Claim) and request.inode in self._staging.inodes:
             return False
         if isinstance(request, GetLayout) and request.write and not self._log.is_new(request.inode):
-            return False  # for bytes that are written before the log is sent
+            return False  # for data that is written before the log is sent
         if isinstance(request, Lookup) and request.name in TRASH_NAMES:
             return True  # it must show this mount's own deletions
         inodes = (getattr(request, name, 0) for name in _INODE_FIELDS)
@@ -370,7 +370,7 @@ class Reintegrator:
     # --- sending -------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Send the log in time, for ever."""
+        """Send the log when it is due, forever."""
         while True:
             with trio.move_on_after(IDLE_MS / 1000 if self._budgets.is_any else math.inf) as idle:
                 await self._more.wait()
@@ -399,7 +399,7 @@ class Reintegrator:
                 self._more.set()
 
     async def _reserve(self, *, anew: bool) -> None:
-        """Get the wanted budgets. Like every change, the request follows the log."""
+        """Request the wanted budgets. Like every change, the request is sent after the log."""
         request = self._budgets.request(anew=anew)
         try:
             reply = await self._meta.call(request, session=self._meta.session)
@@ -410,12 +410,12 @@ class Reintegrator:
             self._budgets.answered(dict(reply.granted))
 
     def give_up_budgets(self) -> bool:
-        """The budgets are recalled; whether the log must be sent before the answer."""
+        """Drop the budgets after a recall. Return whether the log must be sent before the reply."""
         self._budgets.void()
         return self.is_any
 
     def scopes_named(self) -> None:
-        """The servers have named the scope of a claim."""
+        """Record that the servers have reported the scope of a write lease."""
         if not self.is_scoped:
             self.is_scoped = True
             self._is_free_space_wrong = self._free_bytes < SPACE_TO_KEEP_BYTES
@@ -426,18 +426,19 @@ class Reintegrator:
         self._more.set()
 
     def wanted(self) -> None:
-        """An inode is held exclusively, so that a log may be needed."""
+        """Prepare a log if necessary, because a write lease was granted."""
         if self.enabled and self._needs_servers:
             self._more.set()
 
     async def flush(self) -> None:
-        """All changes that were made before this are on stable storage on the servers."""
+        """Wait until all earlier changes are on stable storage on the servers."""
         end = self._log.end
         while self._log.taken < end:
             await self._batches.start(self._send)
 
     def start_flush(self) -> Future[bool]:
-        """The first step of ``flush``, without a task for the caller; whether that was all."""
+        """Start ``flush`` without a task for the caller. The result is whether one batch
+        sufficed."""
         end = self._log.end
         return self._batches.start(self._send).add_step(lambda _: self._log.taken >= end, None)
 
@@ -448,7 +449,7 @@ class Reintegrator:
 
     @property
     def _needs_servers(self) -> bool:
-        """Whether ``run`` has something to ask for."""
+        """Whether ``run`` has a request to send."""
         return self._needs_log or self._budgets.is_wanted or self._is_free_space_wrong
 
     async def _begin(self) -> None:
@@ -463,7 +464,8 @@ class Reintegrator:
             self._begun_in, self._used_ns = session, began_ns
 
     async def _send(self) -> None:
-        """Send the next batch. It has a number, so it is executed once however often it is sent."""
+        """Send the next batch. Its number ensures that it is executed once, however often it is
+        sent."""
         if not self._sender.log:
             await self._begin()
         batch, taken = self._log.next_batch(), self._log.taken
@@ -493,8 +495,8 @@ class Reintegrator:
     async def _reply_to(
         self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
     ) -> Reintegrated | None:
-        """Send a batch until it is answered. None: its changes go to a new log. ``staged`` gets the
-        Commits in it."""
+        """Send a batch until it is answered. None: its changes have moved to a new log. ``staged``
+        is filled with the Commits of the batch."""
         layout_changed = self._is_new_log
         while True:
             session = self._meta.session
@@ -525,8 +527,8 @@ class Reintegrator:
         overwritten: list[int],
         session: int,
     ) -> Reintegrated:
-        """``session``: the one in which bytes were staged. When it has ended, others may have
-        written since."""
+        """Send a batch once. ``session``: the session in which its data was staged. If that has
+        ended, other clients may have written since."""
         changes = []
         for at, record in enumerate(batch):
             if record.request is not None:
@@ -547,9 +549,9 @@ class Reintegrator:
     async def _reply_after(
         self, error: TideError, staged: dict[int, Staged]
     ) -> Reintegrated | None:
-        """The reply to a batch that was executed though the request failed. None: it was not, and
-        its ``staged`` Commits must be sent again. (Bytes must not be written a second time where
-        other clients may have written since.)"""
+        """The reply to a batch that was executed although the request failed. None: it was not
+        executed, and its ``staged`` Commits must be sent again. Data must not be written a second
+        time where other clients may have written since."""
         reply = None
         try:
             if staged and error.code is Code.SESSION_EXPIRED:
@@ -568,7 +570,7 @@ class Reintegrator:
         except TideError as error:
             if error.code is not Code.INVALID:
                 raise
-            return None  # they have forgotten the log; the next attempt handles that
+            return None  # the servers have forgotten the log; the next attempt handles that
         if reply is None:
             self._sent = 0
         return reply
@@ -590,14 +592,14 @@ class Reintegrator:
         self._free_until_ns = self._clock.monotonic_ns() + SPACE_KNOWN_MS * NS_PER_MS
 
     def not_alone(self) -> None:
-        """Other clients may have changed the inodes in the log: the session has ended, and its
-        budgets with it."""
+        """Record that the session and its budgets have ended, so that other clients may have
+        changed the inodes in the log."""
         self._is_exclusive = not self._log.count
         self._budgets.void()
 
     async def _move_to_new_log(self, error: TideError) -> None:
-        """The servers have forgotten the log: move its changes to a new one, in which new inodes
-        have other numbers."""
+        """Move the changes of a log that the servers have forgotten to a new log, in which new
+        inodes have different numbers."""
         if self._is_new_log:
             self._give_up(error)
             return
@@ -612,22 +614,21 @@ class Reintegrator:
         self._renumbered(numbers)
 
     def _give_up(self, error: TideError) -> None:
-        """The servers accept no change of the log: all are lost."""
+        """Discard all changes as lost, because the servers accept none of them."""
         inodes = self._log.touched()
         while batch := self._log.next_batch():
             for record in batch:
-                log.error("lost: %s, which was done here already: %s", record, error)
+                log.error("lost: %s, which was already applied locally: %s", record, error)
             self._log.done(batch)
         self._sender.abandon()
         self._is_new_log = False
         self._lost(inodes, error)
 
-    # --- without servers -----------------------------------------------------------------
+    # --- going offline -------------------------------------------------------------------
 
     def hand_over(self) -> tuple[list[Record], SentBatch, Callable[[], Awaitable[None]]]:
-        """This machine answers itself from now on: take all changes out of the log. For those who
-        wait for it, the log is sent. What is returned with them waits until nothing of it is being
-        sent any more."""
+        """Remove all changes from the log, because emulation starts. Callers that wait for the log
+        see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
         sent = SentBatch(self._sender.log, self._sender.batch, self._sent)
         self._sender.abandon()
@@ -639,7 +640,7 @@ class Reintegrator:
         return self._log.take_all(), sent, stopped
 
     def go_on(self) -> None:
-        """The servers answer again."""
+        """Resume sending after the mount has reconnected."""
         self._may_send.set()
 
     # --- the outcome ---------------------------------------------------------------------
@@ -668,20 +669,20 @@ class Reintegrator:
     def _refused(self, record: Record, refused: Refused) -> None:
         if refused.code == Code.STALE_HANDLE and not record.after[0].links:
             return  # it was deleted and closed since
-        log.warning("%s, which was done here already, is refused: %s", record, refused.detail)
+        log.warning("%s, which was already applied locally, is refused: %s", record, refused.detail)
         error = TideError(Code(refused.code), f"{record}: {refused.detail}")
         inodes = [attributes.inode for attributes in record.after]
-        # Bytes are still in the cache and are written again, or were reported as lost.
+        # Buffered data is still in the cache and is written again, or was reported as lost.
         self._lost(inodes, None if record.request is None else error)
 
 
 def _is_partial(request: Change[Any]) -> bool:
-    """Whether a request changes a part of a file's bytes."""
+    """Whether a request changes part of a file's data."""
     is_cut = isinstance(request, SetAttributes) and request.size is not None
     return is_cut or isinstance(request, Commit)
 
 
 def _give_up_staged(staged: Mapping[int, Staged]) -> None:
-    """These Commits were not executed, or nobody knows."""
+    """Report that these Commits were not executed, or are in doubt."""
     for one in staged.values():
         one.done(None)

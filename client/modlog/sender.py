@@ -14,8 +14,8 @@ last batch, and the reply to that batch. The write-back log (`reintegrate.py`) a
     else:
         sender.answered(request.log, request.batch)
 
-The caller transmits the request, because it decides on the session and the claims. One batch is in
-flight at a time. INVALID from a batch or a probe means that the servers have forgotten the log:
+The caller transmits the request, because it controls the session and the write leases. One batch is
+in flight at a time. INVALID from a batch or a probe means that the servers have forgotten the log:
 call ``abandon`` or ``replace_forgotten``.
 """
 
@@ -62,13 +62,13 @@ class BatchSender:
         self._end_inode = begun.first + begun.count
 
     def abandon(self) -> None:
-        """The log is not used any more. The next one does not end it, so it can still be probed."""
+        """Stop using the log. The next log does not end it, so it can still be probed."""
         self.log = self.next_inode = 0
 
     # --- inode numbers
 
     def take_inodes(self, count: int) -> None:
-        """So many numbers from ``next_inode`` on are used."""
+        """Consume ``count`` numbers from ``next_inode`` on."""
         self.next_inode += count
         if self.next_inode >= self._end_inode:
             self.next_inode = 0
@@ -93,13 +93,13 @@ class BatchSender:
         return Reintegrate(self.log, self.batch, changes, list(overwritten))
 
     def answered(self, log: int, batch: int) -> None:
-        """The number of a batch is used up."""
+        """Record that the number of a batch is consumed."""
         if log == self.log:
             self.batch = batch + 1
 
     async def probe(self, log: int, batch: int) -> Reintegrated | None:
-        """The reply to a batch whose outcome is not known, also one of another sender or session.
-        None: it was not applied, and never will be, because the probe has used up its number."""
+        """The reply to a batch in doubt, which may belong to another sender or session. None: it
+        was not applied, and never will be, because the probe has consumed its number."""
         while True:
             try:
                 reply = await self._meta.call(Reintegrate(log, batch, []))

@@ -10,8 +10,8 @@ from ..servers.future import Future
 
 
 class _Runner:
-    """The task that does one run after the other: to start one for each costs twice as much as to
-    wake it. ``do``: of the present run."""
+    """The task that executes successive runs: starting a task for each run costs twice as much as
+    waking one. ``do``: the function of the current run."""
 
     def __init__(self) -> None:
         self.do: Callable[[], Awaitable[None]] | None = None
@@ -22,7 +22,7 @@ class _Runner:
         """Set when the task has ended."""
 
     def end_run(self, error: TideError | None) -> None:
-        """Tell those who wait. They may start the next run."""
+        """Wake the waiters, which may start the next run."""
         waiting, self.waiting, self.do = self.waiting, [], None
         for future in waiting:
             future.resolve(error)
@@ -37,7 +37,8 @@ class SingleFlight:
         self._runner: _Runner | None = None
 
     def start(self, do: Callable[[], Awaitable[None]]) -> Future[None]:
-        """The end of the present run, or of a new one that calls ``do``; or its error."""
+        """Join the current run, or start one that calls ``do``. The future reports its end or
+        error."""
         runner = self._runner
         if runner is None:
             runner = self._runner = _Runner()
@@ -50,8 +51,8 @@ class SingleFlight:
         return future
 
     def stop(self) -> Callable[[], Awaitable[None]]:
-        """Cancel the present run. For those who wait for it, it has ended without an error. What is
-        returned waits until it has really ended."""
+        """Cancel the current run, which its waiters see as success. The returned function waits
+        until the run has really ended."""
         runner, self._runner, self.last_error = self._runner, None, None
         if runner is None:
             return trio.lowlevel.checkpoint

@@ -1,4 +1,4 @@
-"""Writes bytes to the chunkservers before the batch of the modification log that names them."""
+"""Writes file data to the chunkservers before the write-back batch that refers to it."""
 
 from __future__ import annotations
 
@@ -25,11 +25,12 @@ class Staging:
         *,
         again: bool,
     ) -> dict[int, Staged]:
-        """The Commits for the bytes, by their place in the batch. Several records may stand for
-        bytes of one file: the first one takes them all. Outdated bytes are left out.
+        """Stage the data, and return the Commits by their position in the batch. If a file has
+        several records, the first takes all its data. Stale data is omitted.
 
-        ``is_alone``: whether no other client can have changed an inode. ``again``: write all bytes
-        once more, since chunks may have been lost or replaced."""
+        ``is_alone``: whether no other client can have changed an inode. ``again``: write all data
+        once more, because chunks may have been lost or replaced.
+        """
         found: dict[int, Staged] = {}
         failures: list[TideError] = []
 
@@ -52,7 +53,7 @@ class Staging:
         of_each = _bytes_of_files(batch)
         self.inodes.update(of_each)
         try:
-            if len(of_each) == 1:  # a synced write: tasks of their own would take two turns more
+            if len(of_each) == 1:  # a synced write: a task would cost two more loop iterations
                 await stage_all(*of_each.values())
             else:
                 async with trio.open_nursery() as nursery:
@@ -72,7 +73,7 @@ class Staging:
 
 
 def _bytes_of_files(batch: Sequence[Record]) -> dict[int, list[int]]:
-    """The places in the batch that stand for bytes, by inode."""
+    """The positions of the buffered writes in the batch, by inode."""
     found: dict[int, list[int]] = {}
     for at, record in enumerate(batch):
         if record.request is None:

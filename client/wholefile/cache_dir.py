@@ -1,4 +1,4 @@
-"""The directory on the local disk where a mount keeps whole files; one mount uses it at a time."""
+"""Locates and locks the cache directory of a mount, which one mount uses at a time."""
 
 import hashlib
 import logging
@@ -17,9 +17,9 @@ log = logging.getLogger(__name__)
 NAME_BYTES = 200
 ROLE = "mount"
 ALONE = "+alone"
-"""At the end of a directory's name. In the name of a mount point a plus sign is quoted."""
+"""The name suffix for mode ``coda``. A plus sign in the name of a mount point is quoted."""
 ELSEWHERE = "+elsewhere"
-"""In the default directory: a symbolic link to each directory that ``-o cache_dir=`` has named."""
+"""A subdirectory of the default directory, with a symbolic link to each ``-o cache_dir=`` path."""
 
 
 def default_directory() -> str:
@@ -28,11 +28,11 @@ def default_directory() -> str:
 
 
 def directory_of(directory: str | None, point: str, *, works_alone: bool = False) -> str:
-    """The path of the directory of the mount on ``point``, below ``directory`` (None: the user's
-    own).
+    """The cache directory of the mount on ``point``, below ``directory`` (None: the user's
+    default).
 
-    ``works_alone``: for a mode that works without servers. It has another one, because in the
-    directory there may be the only copy of a file.
+    ``works_alone``: for a mode that works offline. Such a mode has a separate directory, because
+    that may hold the only copy of a file.
     """
     parent = os.path.realpath(directory or default_directory())
     return os.path.join(parent, quote(point, safe="")[-NAME_BYTES:] + ALONE * works_alone)
@@ -42,15 +42,15 @@ def directory_of(directory: str | None, point: str, *, works_alone: bool = False
 def cache_directory(
     directory: str | None, point: str, *, works_alone: bool = False
 ) -> Iterator[str]:
-    """The directory of a mount (see ``directory_of``), locked. The next mount on the same point
-    finds its files again. BUSY if another mount uses it."""
+    """Lock and yield the cache directory of a mount (see ``directory_of``). The next mount on the
+    same point finds its files again. BUSY if another mount uses it."""
     own = directory_of(directory, point, works_alone=works_alone)
     parent = os.path.dirname(own)
     if Path(parent).is_relative_to(point):
         raise TideError(
             Code.INVALID,
-            f"the cache would lie in {parent}, which the mount on {point} hides: name a folder on a"
-            " local disk (-o cache_dir=FOLDER)",
+            f"the cache would lie in {parent}, which the mount on {point} hides: choose a directory"
+            " on a local disk (-o cache_dir=DIRECTORY)",
         )
     with locked(own, ROLE):
         if directory is not None:
@@ -80,8 +80,8 @@ def _register(parent: str, point: str) -> None:
 
 
 def all_directories(directory: str | None = None) -> list[Path]:
-    """The cache directories of this user: in the default place, wherever ``-o cache_dir=`` has put
-    one, and in ``directory``."""
+    """The cache directories of this user: in the default location, in every location that ``-o
+    cache_dir=`` has named, and in ``directory``."""
     default = Path(default_directory())
     parents = [default, *_entries(default / ELSEWHERE), *([Path(directory)] if directory else [])]
     real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)

@@ -1,20 +1,19 @@
-"""Containers: whole files on the local disk, each with the bytes of one version of one file.
+"""Containers: files on the local disk, each with the data of one version of one file.
 
     c/INODE.VERSION.SIZE.CHECKSUM.NUMBER   complete; the servers have it at that data version, or
-                                           no server has it (``LOCAL_VERSIONS``)
-    c/kept.INODE.VERSION.NUMBER            changed since then, and synced by an fsync(2)
-    c/open.INODE.VERSION.NUMBER            changed since then while no server answered, and maybe
-                                           not synced
-    c/new.NUMBER                           being fetched, or changed: of no use after a restart
+                                           it is local-only (``LOCAL_VERSIONS``)
+    c/kept.INODE.VERSION.NUMBER            changed since that version, and synced by an fsync(2)
+    c/open.INODE.VERSION.NUMBER            changed offline since that version; possibly not synced
+    c/new.NUMBER                           being fetched or changed; discarded at a restart
 
-The name says everything, and changes atomically (numbers are hexadecimal). A container is sparse:
-``data`` are the ranges with bytes. A container that is changed in place keeps its name, whose
-checksum is wrong then. So the checksum of a container from an earlier mount is verified before its
-first use.
+The name holds all metadata, and changes atomically (numbers are hexadecimal). A container is
+sparse: ``data`` lists the ranges that are not holes. A container that is changed in place keeps its
+name, whose checksum is then wrong. So the checksum of a container from an earlier mount is verified
+before its first use.
 
-A checksum is a sum over pieces, of one of two kinds. A *dense* one counts every piece. A *sparse*
-one has the bit ``SPARSE`` set, and leaves out pieces of zeros: holes cost no time, and need not be
-in the same places after a restart. Release 0.2 knows only dense checksums.
+A checksum is a sum over pieces, and is of one of two kinds. A *dense* checksum counts every piece.
+A *sparse* checksum has the bit ``SPARSE`` set, and omits pieces of zeros: holes cost no time, and
+need not be at the same offsets after a restart. Release 0.2 supports only dense checksums.
 """
 
 from collections.abc import Callable, Iterable
@@ -38,34 +37,34 @@ from ..vfs.interface import FileShown
 CHECKSUM_END = 1 << 64
 SPARSE = CHECKSUM_END
 FILLED_MAX_BYTES = MIB
-"""Holes of up to so many bytes in all are not worth a sparse checksum."""
+"""Holes of up to this many bytes in total are not worth a sparse checksum."""
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 
 class Space(Protocol):
-    """What a container needs of its directory."""
+    """The operations that a container needs from its store."""
 
     def open(self, path: str) -> File: ...
 
     def takes(self, new_bytes: int) -> None:
-        """The container takes so many bytes more; fewer, if negative."""
+        """Account for ``new_bytes`` more in use; fewer, if negative."""
         ...
 
     def is_full(self, new_bytes: int) -> None:
-        """The disk has no room for so many bytes: delete what is not needed."""
+        """Evict expendable files, because the disk lacks space for ``new_bytes``."""
         ...
 
     def admit(self, container: "Container", new_bytes: int) -> None:
-        """An application is about to change the container; NO_SPACE."""
+        """Prepare for a change by an application, or raise NO_SPACE."""
         ...
 
     def differs(self, container: "Container") -> None:
-        """The container was changed."""
+        """Record that the container has become dirty."""
         ...
 
 
 class Container:
-    """One container. Only async methods wait."""
+    """One container. Only async methods block."""
 
     __slots__ = (
         *("_space", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
@@ -77,7 +76,7 @@ class Container:
         self._space = space
         self.inode = inode
         self.version = version
-        """The data version of the bytes, or of those from which they were changed; 0: of none."""
+        """The data version of the contents, or their base version if changed; 0: none."""
         self.version_size = size
         """The size of the file at that version."""
         self.size = size
@@ -87,15 +86,15 @@ class Container:
         self.data = IntervalSet()
         self.openings = 0
         self.changed = False
-        """It has changes that were not published."""
+        """The container has unpublished changes."""
         self.mtime_ns: int | None = None
         """The time of the last change, as far as it is known."""
         self.kept = False
-        """It has a name by which it is found after a restart, with its changes."""
+        """The container has a name under which it survives a restart, with its changes."""
         self.verified = True
         self.when_gone: Callable[[FileShown], None] | None = None
         self.still = trio.Lock()
-        """Held by a task during which the bytes must not change."""
+        """Held by a task that needs the data to stay unchanged."""
         self._watchers: tuple[Callable[[int, int], None], ...] = ()
 
     def __repr__(self) -> str:
@@ -103,7 +102,7 @@ class Container:
 
     @property
     def is_whole(self) -> bool:
-        """Whether it has no holes."""
+        """Whether the container has no holes."""
         return self.data.bytes == self.size
 
     def watch(self, watcher: Callable[[int, int], None]) -> None:
@@ -111,7 +110,7 @@ class Container:
         self._watchers += (watcher,)
 
     def unwatch(self, watcher: Callable[[int, int], None]) -> None:
-        """Stop calling it."""
+        """Remove a watcher."""
         self._watchers = tuple(one for one in self._watchers if one != watcher)
 
     def _before_change(self, start: int, end: int) -> None:
@@ -119,7 +118,7 @@ class Container:
             watcher(start, end)
 
     def read(self, offset: int, length: int) -> MaybeAwaitable[Buffer]:
-        """The bytes, fewer at the end of the file; at once if they are in the page cache."""
+        """Read data, less at the end of the file; synchronously if it is in the page cache."""
         length = min(length, self.size - offset)
         if length <= 0:
             return b""
@@ -127,14 +126,14 @@ class Container:
         return self._read(offset, length) if found is None else found
 
     def content(self) -> Buffer | None:
-        """All bytes, if they are in the page cache."""
+        """All data, if it is in the page cache."""
         return self._opened().read_nowait(0, self.size) if self.size else b""
 
     async def _read(self, offset: int, length: int) -> Buffer:
         return await self._opened().read(offset, length)
 
     def put(self, offset: int, buffers: list[Buffer]) -> None:
-        """Store bytes that the file has there: this is no change."""
+        """Store existing data of the file, without marking the container as changed."""
         end = offset + sum(map(len, buffers))
         file = self._opened()
         self._before_change(offset, end)
@@ -149,32 +148,32 @@ class Container:
         self.size = max(self.size, end)
 
     def write(self, offset: int, data: Buffer, now_ns: int) -> None:
-        """An application writes. NO_SPACE."""
+        """Write on behalf of an application. May raise NO_SPACE."""
         self._space.admit(self, len(data))
         self.put(offset, [data])
         self._change(now_ns)
 
     def truncate(self, size: int, now_ns: int) -> None:
-        """An application changes the size."""
+        """Change the size on behalf of an application."""
         self._space.admit(self, 0)
         self.resize(size)
         self._change(now_ns)
 
     def fill(self) -> None:
-        """Small holes are zeros like others from now on."""
+        """Count the holes as data (zeros), if they are small."""
         if self.size - self.data.bytes <= FILLED_MAX_BYTES:
             self._space.takes(self.data.add(0, self.size))
 
     def is_named_by(self, checksum: int) -> bool:
-        """Whether the container can be found after a restart by a name with this checksum: a dense
-        one says that there are no holes."""
+        """Whether a name with this checksum describes the container after a restart. A dense
+        checksum implies that there are no holes."""
         return self.is_whole or checksum >= SPARSE
 
     def find_data(self, *, is_changed: bool = False) -> None:
-        """Set ``data`` of a container that an earlier mount has left. The room is not told."""
+        """Set ``data`` of a container that an earlier mount has left, without space accounting."""
         data = IntervalSet([(0, self.size)])
         if self.size > FILLED_MAX_BYTES and (is_changed or self.checksum >= SPARSE):
-            # If the disk does not tell, all is data: reading it reports the error.
+            # If the holes cannot be queried, treat all as data: reading reports the error.
             with suppress(TideError), closing(self.open_again()) as file:
                 found = IntervalSet(file.data_ranges())
                 found.remove(self.size, FOREVER)
@@ -183,7 +182,7 @@ class Container:
         self.data = data
 
     def take_file(self) -> None:
-        """The file was changed in place by an earlier mount: take its size and its data."""
+        """Reload the size and data ranges of a file that an earlier mount changed in place."""
         before = self.data.bytes
         self.size = self.file_bytes()
         self.find_data(is_changed=True)
@@ -210,7 +209,7 @@ class Container:
         self.size = size
 
     def zero(self, start: int, end: int, now_ns: int) -> None:
-        """An application makes a hole in the file."""
+        """Punch a hole on behalf of an application."""
         self._space.admit(self, 0)
         self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
@@ -225,7 +224,7 @@ class Container:
             self._space.differs(self)
 
     def merged(self, attributes: Attributes) -> Attributes:
-        """The attributes that the file will have when this is published."""
+        """The attributes that the file will have when the container is published."""
         if not self.changed:
             return attributes
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
@@ -264,8 +263,8 @@ class Container:
         await self._opened().sync()
 
     async def write_again(self) -> None:
-        """A sync has failed: write what is in the page cache once more, for the next sync (see
-        ``File.sync``)."""
+        """Rewrite the data in the page cache after a failed sync, so that the next sync includes it
+        (see ``File.sync``)."""
         self.close()
         for start, end in pieces(list(self.data)):
             content = self._opened().read_nowait(start, end - start)
@@ -304,7 +303,7 @@ def is_zeros(piece: Buffer) -> bool:
 
 
 def checksum_of(offset: int, piece: list[Buffer]) -> int:
-    """The part of a piece in the checksum of its container. Pieces can be added in any order."""
+    """The contribution of a piece to its container's checksum. Pieces can be added in any order."""
     return codec.checksum_of(piece, offset // CONTAINER_PIECE_BYTES)
 
 
@@ -317,7 +316,8 @@ def checksum_of_all(content: Buffer) -> int:
 
 async def checksum_read(container: Container, *, sparse: bool | None = None) -> int:
     """Compute the checksum from the disk; DEVICE_ERROR if the file has the wrong size. By default
-    it is sparse if the container is large and has holes, and else of the kind that it has."""
+    the checksum is sparse if the container is large, and has holes or already has a sparse
+    checksum."""
     excess = container.file_bytes() - container.size
     if excess:
         raise TideError(Code.DEVICE_ERROR, f"{container.path} is {excess} bytes too long")
@@ -329,7 +329,7 @@ async def checksum_read(container: Container, *, sparse: bool | None = None) -> 
 
 
 async def sum_of(container: Container, ranges: Iterable[Range], *, sparse: bool) -> int:
-    """The part in the checksum of ranges that begin with a piece."""
+    """The contribution to the checksum of ranges that start at piece boundaries."""
     total = 0
     for first, last in ranges:
         for start in range(first, last, CONTAINER_PIECE_BYTES):  # there may be millions
@@ -340,15 +340,15 @@ async def sum_of(container: Container, ranges: Iterable[Range], *, sparse: bool)
 
 
 async def copy_into(source: Container, target: Container) -> None:
-    """Give an empty container the bytes and the holes of another one."""
+    """Copy the data and holes of a container into an empty one."""
     for start, end in pieces(list(source.data)):
         target.put(start, [await exactly(source, start, end)])
     target.resize(source.size)
 
 
 async def exactly(container: Container, start: int, end: int) -> Buffer:
-    """Exactly these bytes; DEVICE_ERROR if some are missing. Who reads a large file piece by piece
-    lets others work meanwhile."""
+    """Read exactly this range; DEVICE_ERROR if it is short. Yields to other tasks between the
+    pieces of a large file."""
     if start:
         await trio.lowlevel.checkpoint()
     piece: Buffer = await settled(container.read(start, end - start))

@@ -1,7 +1,7 @@
 """Finds the container for an open(2), or fetches the file.
 
-What an interrupted fetch has got stays in the cache, until its space is needed. The next fetch of
-the same version gets only the rest.
+The data of an interrupted fetch stays in the cache until its space is needed. The next fetch of the
+same version transfers only the rest.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ class _Held:
 
 
 class _Download(NamedTuple):
-    """A container that is being fetched. ``identity``: data version, size and mtime of the file;
-    after a conflict an inode number stands for another file, whose versions count from 1 again.
-    ``sums``: see ``Transfers.fetch``."""
+    """A container that is being fetched. ``identity``: the data version, size and mtime of the
+    file; after a conflict an inode number refers to another file, whose versions count from 1
+    again. ``sums``: see ``Transfers.fetch``."""
 
     container: Container
     identity: tuple[int, int, int]
@@ -49,7 +49,7 @@ class _Download(NamedTuple):
 
 
 class Fetcher:
-    """Gives containers that count as open already."""
+    """Provides containers that already count as open."""
 
     def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
         self._containers = containers
@@ -81,7 +81,7 @@ class Fetcher:
         return newest
 
     def find(self, file: File) -> Container | None:
-        """The container for an open(2), if it is here: one with changes, or one of the current
+        """The cached container for an open(2), if any: one with changes, or one of the current
         version. It does not count as open yet."""
         newest = self._containers.newest(file.inode)
         if newest is None or newest.changed:
@@ -97,8 +97,8 @@ class Fetcher:
         return file.version if cached is None else cached.attributes.data_version
 
     async def open(self, file: File) -> Container:
-        """The same, fetched or verified if need be. It counts as open. NOT_CACHED in a mode that
-        works without servers, when they cannot be reached, or have no chunkserver."""
+        """Open the container of a file, fetching or verifying it if necessary. In mode ``coda``,
+        NOT_CACHED if no metaserver or chunkserver is reachable."""
         if self._local is None:
             return await self._open(file)
         try:
@@ -128,15 +128,15 @@ class Fetcher:
                 attempt += 1
 
     async def _fetch(self, file: File, attempt: int) -> Container | None:
-        """Fetch one version of the file; None: look for a container again.
+        """Fetch one version of the file; None: check for a container again.
 
-        A client in another mode may change the file all the time. Then its recalls are delayed for
-        a while. If even that is not enough, the bytes are of several versions, and used by this
-        open(2) only.
+        A client in another mode may change the file constantly. Its recalls are then delayed for a
+        while. If even that is not enough, the data mixes several versions, and is used only for
+        this open(2).
         """
-        if self._local is not None:  # chunkservers are asked for long
+        if self._local is not None:  # requests to chunkservers are retried for a long time
             self._local.check_reachable(f"inode {file.inode}")
-        await self._leases.hold(file)  # the content of small files comes with the promise
+        await self._leases.hold(file)  # the data of a small file comes with the lease
         newest = self._containers.newest(file.inode)
         if newest is not None and newest.version == file.version:
             return None
@@ -162,7 +162,7 @@ class Fetcher:
         return None
 
     def _download(self, file: File) -> _Download:
-        """The interrupted download of the file's present version, or a new one."""
+        """The interrupted download of the file's current version, or a new one."""
         identity = file.version, file.server_size, file.server_mtime_ns
         earlier = self._interrupted.pop(file.inode, None)
         if earlier is not None:

@@ -1,8 +1,8 @@
-"""The bytes of a container at one moment, for a transfer during which applications keep writing.
+"""Point-in-time views of containers, for transfers during which applications keep writing.
 
-Copy on write: before a range of the container changes, its old bytes are saved to a second file.
-A write never waits for that. If the old bytes are not in the page cache, are too many, or do not
-fit on the disk, the frozen view is *spoiled* instead, and reading it fails with BUSY.
+Copy-on-write: before a range of the container changes, its old data is saved to a second file. A
+write never waits for that. If the old data is not in the page cache, is too large, or does not fit
+on the disk, the frozen view is *spoiled* instead, and reading it fails with BUSY.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from .container import Container, exactly, pieces
 from .store import Containers
 
 SAVED_AT_ONCE_MAX_BYTES = 8 * MIB
-"""Saving blocks the event loop."""
+"""Limited because saving blocks the event loop."""
 
 
 class Frozen(Container):
-    """Read-only. It has its own descriptor, so it outlives the deletion of ``original``."""
+    """A read-only view. It has its own descriptor, so it outlives the deletion of ``original``."""
 
     __slots__ = ("_detached", "_saved", "is_spoiled", "modified", "original")
 
@@ -43,7 +43,7 @@ class Frozen(Container):
         self._opened()
 
     def before_change(self, start: int, end: int) -> None:
-        """A range of the original is about to change."""
+        """Save a range of the original that is about to change."""
         self.modified.add(start, end)
         for gap in self._detached.gaps(start, min(end, self.size)):
             self.is_spoiled = self.is_spoiled or not self._save(*gap)
@@ -63,8 +63,8 @@ class Frozen(Container):
         return True
 
     async def save_all(self) -> None:
-        """Copy all bytes, so that no change can spoil the view. The caller holds ``still`` of the
-        original. NO_SPACE."""
+        """Copy all data, so that no change can spoil the view. The caller holds ``still`` of the
+        original. May raise NO_SPACE."""
         for start, end in pieces(list(self.data)):
             self._saved.put(start, [await exactly(self, start, end)])
         self._detached.add(0, self.size)
@@ -87,7 +87,7 @@ class Frozen(Container):
         return self._read(offset, end - offset)
 
     async def _read(self, offset: int, length: int) -> Buffer:
-        """The original is read first: whatever changes during that read is saved by its end."""
+        """Read the original first: any range that changes during that read is saved by its end."""
         end = offset + length
         present = await self._opened().read(offset, length)
         if self.is_spoiled:
@@ -104,7 +104,7 @@ class Frozen(Container):
 
 @contextmanager
 def frozen(containers: Containers, container: Container) -> Iterator[Frozen]:
-    """The container as it is now."""
+    """Yield a frozen view of the container."""
     saved = containers.make(container.inode, 0)
     view = Frozen(containers, container, saved)
     container.watch(view.before_change)

@@ -1,4 +1,4 @@
-"""Containers that nobody has open, in the order in which they are evicted when space is needed."""
+"""Orders the containers that are not open for eviction."""
 
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -15,7 +15,8 @@ class Hoarded(Protocol):
         ...
 
     def protects(self, container: Container) -> bool:
-        """The slower, current answer for a container that is about to be evicted."""
+        """Whether a container that is about to be evicted is hoarded: a slower, up-to-date
+        check."""
         ...
 
 
@@ -50,12 +51,12 @@ class Idle:
         yield from self._hoarded
 
     def add(self, container: Container) -> None:
-        """It was used just now."""
+        """Add a container as the most recently used."""
         self.discard(container)
         (self._hoarded if self.hoard.has(container.inode) else self._evictable)[container] = None
 
     def discard(self, container: Container) -> None:
-        """It is in use, or gone."""
+        """Remove a container that is in use or deleted."""
         self._evictable.pop(container, None)
         self._hoarded.pop(container, None)
 
@@ -70,7 +71,7 @@ class Idle:
         return None
 
     def hoard_changed(self, hoard: Hoarded) -> None:
-        """Containers that have left the hoard count as used just now."""
+        """Switch to a new hoard. Containers that have left it count as most recently used."""
         self.hoard = hoard
         for container in [one for one in self._hoarded if not hoard.has(one.inode)]:
             self.add(container)

@@ -1,7 +1,7 @@
-"""Publishing: what was written to a container becomes the file's content, all at once.
+"""Publishing: atomically makes a changed container the contents of its file.
 
-If the file is held exclusively, it is published here first (`client/modlog/reintegrate.py`), and
-the servers get it soon after with the other changes.
+Under a write lease, a file is published locally first (`client/modlog/reintegrate.py`), and is sent
+soon after with the other changes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .store import SMALL_BYTES, Containers
 from .transfer import Transfers, UnclearError
 
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
-"""There is no metaserver, or no chunkserver that answers."""
+"""Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
 async def _nothing(file: File, container: Container) -> None:
@@ -53,12 +53,12 @@ class Publisher:
         if core.local is not None:
             core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
         self.tails = Tails()
-        """What was appended to containers, and not sent yet."""
+        """The unsent appends to containers."""
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
-        """Called when a tail was sent to another version than the container was made from."""
+        """Called when a tail was appended to a version other than the container's base."""
 
     def publish_here(self, file: File, container: Container) -> bool:
-        """Publish a container here first, without waiting; whether that is possible."""
+        """Publish a container locally, without blocking. Return whether that was possible."""
         if container.still.locked():
             return False
         if self._local is not None and self._local.emulates:
@@ -72,7 +72,7 @@ class Publisher:
         if not self._has_all(file, container) or not self.bases.may_write_back(container):
             return False
         content = container.content()
-        # Write-back would send all bytes of a file that a delta upload can shorten.
+        # Write-back would send the whole file, where a delta upload can send less.
         if content is None or self._delta_bases.has_lookalike(container):
             return False
         if container.size > INLINE_MAX_BYTES:
@@ -95,7 +95,7 @@ class Publisher:
         return True
 
     def _has_all(self, file: File, container: Container) -> bool:
-        """Whether a container to which something was appended has all that others have appended."""
+        """Whether an appended container includes all appends of other clients."""
         tail = self.tails.of(container)
         known = self._attributes.peek(file.inode)
         if tail is None or known is None:
@@ -104,7 +104,7 @@ class Publisher:
         return (now.data_version, now.size) == (container.version, tail.start)
 
     def _is_at_rest(self, file: File) -> bool:
-        """Whether no other change of the file's bytes is in progress."""
+        """Whether no other change of the file's data is in progress."""
         return not (file.modified or file.lost or file.locked_in or file.lock.locked())
 
     async def publish(
@@ -118,10 +118,11 @@ class Publisher:
             if await self._store_here(file, container):
                 return
             tail = None if base else self.tails.of(container)
-            is_free = not (base or sync or tail)  # a tail is for others who read the file now
+            # a tail must reach current readers on other clients
+            is_free = not (base or sync or tail)
             if is_free and self._replace_here(file, container):
                 return
-            # The old content may be on stable storage: then the new one must be, before.
+            # If the old contents may be on stable storage, the new contents must get there first.
             sync = sync or container.kept or (file.server_size > 0 and tail is None)
             is_checked = not base and tail is None and self.bases.is_checked(container)
             try:
@@ -147,7 +148,7 @@ class Publisher:
                 raise
             if tail is not None:
                 if not container.version and container.openings:
-                    with suppress(TideError):  # the bytes are there
+                    with suppress(TideError):  # the data has been sent
                         await self.overtaken(file, container)
                 return
             self._metadata.absorb(reply.attributes, own=True)
@@ -155,8 +156,8 @@ class Publisher:
             self._containers.prefer(container)
 
     async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
-        """The file was removed while no server knew that it is open, or was never created: nobody
-        can open it again. ``keeps_copy``: list its bytes as a conflict."""
+        """Abandon a file that cannot be opened again: it was removed while the servers did not know
+        that it was open, or was never created. ``keeps_copy``: report its data as a conflict."""
         if keeps_copy:
             copy = self._containers.make(container.inode, 0)
             await copy_into(container, copy)
@@ -179,9 +180,9 @@ class Publisher:
     async def _store_here(
         self, file: File, container: Container, *, always: bool = False, was_sent: bool = False
     ) -> bool:
-        """While no server can be reached, the container is the content of the file; whether that
-        was so. ``always``: it must be, because the servers cannot take the bytes. ``was_sent``:
-        they may have them."""
+        """While offline, log the container as the contents of the file. Return whether it was
+        logged. ``always``: log it even if connected, because the servers cannot take the data.
+        ``was_sent``: the publish is in doubt."""
         if self._local is None or not (always or self._local.emulates):
             return False
         container.fill()
@@ -189,13 +190,13 @@ class Publisher:
         return self._store(file, container, checksum, always=always, was_sent=was_sent)
 
     def _store_at_once(self, file: File, container: Container) -> bool:
-        """The same for a small file: a task would cost more than all the rest."""
+        """Log a small container synchronously: a task would cost more than the operation."""
         is_small = container.size <= SMALL_BYTES and self.tails.of(container) is None
         content = container.content() if is_small else None
         if content is None:
             return False
         container.fill()
-        with suppress(TideError):  # who publishes it by a task gets the error, and tells it
+        with suppress(TideError):  # the asynchronous path gets the error, and reports it
             return self._store(file, container, checksum_of_all(content))
         return False
 
@@ -228,8 +229,8 @@ class Publisher:
         return True
 
     async def _send_tail(self, file: File, container: Container, tail: Tail, *, sync: bool) -> None:
-        """Append what was appended to the container. It is of no version then if other clients have
-        changed the file as well, and was the newest one before."""
+        """Append the tail of a container to the remote file. If other clients have changed the file
+        too, the container then has no version; otherwise it has the new one."""
         checksum = await self.tails.checksum(container)
         async with self._appender.stopped(file):
             await self._leases.claim(file)
@@ -256,7 +257,7 @@ class Publisher:
     async def _replace(
         self, file: File, container: Container, *, base: int, sync: bool
     ) -> tuple[Node, int | None]:
-        """Replace the content in order with appends, as truncate(2) does. Otherwise appends would
+        """Replace the contents, serialised with appends as truncate(2) is. Otherwise appends would
         go to the old end."""
         if container.size and not base:
             replaced = await self._replace_nothing(file, container, sync=sync)
@@ -268,8 +269,8 @@ class Publisher:
     async def _replace_nothing(
         self, file: File, container: Container, *, sync: bool
     ) -> tuple[Node, int | None] | None:
-        """The same for an empty file, which needs no turn; None: it is not empty, or another client
-        has changed it since."""
+        """Replace the contents of an empty file, which needs no append lock. None if it is not
+        empty, or another client has changed it since."""
         async with file.appending:
             cached = self._attributes.peek(file.inode)
             if cached is None or cached.attributes.size or self._appender.has_turn(file):
@@ -292,15 +293,15 @@ class Publisher:
             ended()
 
     async def name_containers(self) -> None:
-        """Give containers that were published here first their final names, if the servers have
-        them by now. Then they are found again after a restart."""
+        """Give locally published containers their final names once the servers have them, so that
+        they are found after a restart."""
         for container in self._containers.unsent():
             if not self._reintegrator.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run
 
     async def name_forever(self) -> None:
-        """Do so regularly."""
+        """Call ``name_containers`` periodically."""
         while True:
             await trio.sleep(WRITE_BACK_MS / 1000)
             await self.name_containers()

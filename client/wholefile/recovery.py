@@ -1,8 +1,6 @@
-"""Recovery: publishes containers that were synced, but could not be published: before a crash, or
-because the servers had no room.
+"""Publishes synced containers that a crash, or lack of space on the servers, left unpublished.
 
-In a mode that works without servers it also syncs files that stay open, so that there is something
-to recover.
+In mode ``coda`` this module also syncs files that stay open, so that they can be recovered.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ _FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 
 
 class Recovery:
-    """Publishes them, or keeps them aside for people to look at."""
+    """Publishes such containers, or quarantines them for the user."""
 
     def __init__(
         self, core: Core, containers: Containers, fetcher: Fetcher, publisher: Publisher
@@ -45,10 +43,10 @@ class Recovery:
         self._nursery = core.nursery
         self._under_way = {container.inode: trio.Event() for container in containers.left}
         self._unknown: set[int] = set()
-        """Those of which only the servers know what became of them, and none answers."""
+        """The inodes whose recovery waits for unreachable servers."""
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Publish all of them, in the background."""
+        """Publish all leftover containers in the background."""
         if self._local is not None:
             nursery.start_soon(self._keep_open)
         for inode in self._under_way:
@@ -63,22 +61,24 @@ class Recovery:
                 log.warning("files that are being written are not synced yet: %s", error)
 
     def takes(self, container: Container, error: TideError) -> bool:
-        """A file was closed, and this error has kept it from being published. If there was no room,
-        and it was synced before, it counts as open until there is. Whether that is so."""
+        """Take over a closed file that ``error`` prevented from being published, if it was synced
+        and the servers lack space. It counts as open until there is space. Return whether it was
+        taken."""
         if error.code not in _FULL or not container.kept:
             return False
-        log.warning("inode %d is published when there is room: %s", container.inode, error)
+        log.warning("inode %d will be published when there is space: %s", container.inode, error)
         self._nursery.start_soon(self._publish_later, container)
         return True
 
     async def _publish_later(self, container: Container) -> None:
-        """If the mount ends before that, the next one finds the container."""
+        """Retry until there is space. If the mount ends first, the next mount finds the
+        container."""
         while self._is_wanted(container):
             await trio.sleep(ASK_AGAIN_MS / 1000)
             if container.openings > 1 or not container.changed:
-                continue  # somebody may be writing, or has published it
+                continue  # another process may be writing, or has published it
             if await self._publish(container, may_wait=True):
-                if not self._is_wanted(container):  # else it was set aside
+                if not self._is_wanted(container):  # otherwise it was quarantined
                     self._containers.leave(container)
                 return
         self._containers.leave(container)
@@ -89,12 +89,13 @@ class Recovery:
         return container.changed and not self._metadata.is_unlinked(container.inode)
 
     def is_under_way(self, inode: int) -> bool:
-        """Whether bytes of a file are not published yet. It must not be opened before that: who has
-        opened it would replace them by older ones."""
+        """Whether a file has unpublished recovered data. It must not be opened meanwhile, or its
+        writer would replace that data with an older version."""
         return inode in self._under_way
 
     async def ended(self, inode: int) -> None:
-        """Return when they are published. NOT_CACHED if it takes servers, and none answers."""
+        """Wait until a file is recovered. NOT_CACHED if that needs servers and none is
+        reachable."""
         while inode in self._under_way:
             if inode in self._unknown and self._containers.is_cut_off():
                 raise TideError(Code.NOT_CACHED, f"inode {inode}")
@@ -110,8 +111,8 @@ class Recovery:
             self._under_way.pop(inode).set()
 
     async def _publish(self, container: Container, *, may_wait: bool = False) -> bool:
-        """Publish one container, or keep it aside if another client has changed the file since.
-        False: there is no room, and it ``may_wait``."""
+        """Publish one container, or quarantine it if another client has changed the file since.
+        Return False if the servers lack space and it ``may_wait``."""
         inode = container.inode
         try:
             await self._published(container)
@@ -134,8 +135,7 @@ class Recovery:
         return True
 
     async def _published(self, container: Container) -> None:
-        """Publish a container as soon as the servers, or this machine in their place, know the
-        file."""
+        """Publish a container as soon as the servers, or the emulator, can find its file."""
         inode = container.inode
         try:
             while True:
@@ -155,7 +155,7 @@ class Recovery:
             self._unknown.discard(inode)
 
     async def _is_there(self, container: Container) -> bool:
-        """Whether the servers have the same bytes already."""
+        """Whether the servers already have the same data."""
         try:
             reply: Node = await self._meta.call(GetAttributes(container.inode))
             self._metadata.absorb(reply.attributes)

@@ -1,4 +1,4 @@
-"""Sessions (Howard et al. 1988): open files that are whole files on the local disk."""
+"""Sessions (Howard et al. 1988): open files that are backed by a container."""
 
 from ...fs.attributes import Attributes
 from ..file_io.file import File
@@ -9,7 +9,7 @@ from .container import Container
 class Session(OpenFile):
     """An open file that reads and writes a container.
 
-    ``emptied``: the open has truncated the file, which was not published yet. ``writers``: the
+    ``emptied``: the open has truncated the file, and that is not published yet. ``writers``: the
     processes that have written through it since it was last published; None stands for unknown
     ones.
     """
@@ -27,7 +27,7 @@ class Session(OpenFile):
     ) -> None:
         super().__init__(file, append=append, unseen=unseen)
         self.attributes: Attributes | None = None
-        """Those of the file when it was opened, as far as they were known."""
+        """The attributes of the file when it was opened, if they were cached."""
         self.container = container
         self.emptied = emptied
         self.writers: set[int | None] = set()
@@ -48,9 +48,9 @@ class Session(OpenFile):
         self.writers.clear()
 
     def published_by(self, owner: int | None, inherited: bool) -> bool:
-        """Whether a close(2) by ``owner`` publishes. It does not if other processes have written. A
-        process that was started since the open(2) has ``inherited`` the file, and closes it as
-        well."""
+        """Whether a close(2) by ``owner`` publishes. It does not if only other processes have
+        written. ``inherited``: the process was started after the open(2), and closes an inherited
+        descriptor."""
         if owner is None:
             return bool(self.writers)
         return owner in self.writers or (None in self.writers and not inherited)

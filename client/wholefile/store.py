@@ -1,13 +1,13 @@
-"""The containers of one mount: which are kept, and which are found after a restart.
+"""The file cache of one mount: stores, evicts and recovers its containers.
 
-    identity   text: the cluster of the containers; written last when a directory is initialized
+    identity   text: the cluster of the containers; written last when a directory is initialised
     c/         the containers, see `client/wholefile/container.py`
-    aside/     changes that were synced and could not be published: for people to look at
-    base/      what files had before they were changed without servers, see `ancestors.py`
+    aside/     the quarantine: synced changes that could not be published, for the user
+    base/      the contents of files before offline changes, see `ancestors.py`
 
-Containers that are open, changed or hoarded stay. The others are deleted when there are too many,
-or too many bytes, the least recently used first. A file may have several containers, because each
-open file keeps the version that it has opened. The *newest* one is for the next open(2).
+Open, changed and hoarded containers are retained. The others are evicted in LRU order when their
+number or total size exceeds the limit. A file may have several containers, because each open file
+keeps the version that it has opened. The *newest* container serves the next open(2).
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ _NEW, _KEPT, _OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open
 _ASIDE_NAME = "inode-"
 
 FREE_BYTES = 16 * MIB
-"""While no server answers, applications cannot fill the disk more than that: names and the log of
-changes need room, too. On a small disk it is 1/32."""
+"""The free disk space that applications must leave while offline, because directory entries and the
+offline log need space too. On a small disk it is 1/32 of the disk."""
 SPACE_BYTES = 4 * MIB
 SYNCED_AT_ONCE = 8
 SMALL_BYTES = 256 * KIB
@@ -62,7 +62,7 @@ class Whole(NamedTuple):
 
 
 class Containers:
-    """All containers of a mount. Made by ``open_containers``."""
+    """All containers of a mount. Created by ``open_containers``."""
 
     def __init__(
         self,
@@ -73,8 +73,8 @@ class Containers:
         ancestors: Ancestors | None = None,
         hoard: Hoarded = NO_HOARD,
     ) -> None:
-        """``is_pinned``: whether a file must stay here whatever room it takes. ``ancestors``: of a
-        mount that works without servers. ``hoard``: applies until ``hoard_changed``."""
+        """``is_pinned``: whether a file must stay cached regardless of its size. ``ancestors``:
+        only in mode ``coda``. ``hoard``: applies until ``hoard_changed``."""
         self.ancestors = ancestors
         self._disk = disk
         self._is_pinned = is_pinned
@@ -89,43 +89,44 @@ class Containers:
         self._number = 0
         self._unsent: dict[Container, None] = {}
         self.is_cut_off: Callable[[], bool] = _no
-        """Whether no server gets what is written now."""
+        """Whether the mount is offline, so that writes stay local."""
         self.reserve: Callable[[], None] = _nothing
-        """Called before a container is changed: NO_SPACE if there is no room in the log."""
+        """Called before a container is changed. Raises NO_SPACE if the offline log is full."""
         self.sync_log: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
-        """Brings the log to stable storage."""
+        """Syncs the offline log."""
         self.damaged: Callable[[Container, str], None] = _untold
-        """Called when bytes that only this machine has are damaged: they are kept at this path."""
+        """Called with the quarantine path when local-only data is damaged."""
         self.outdated: Callable[[Container, str], None] = _untold
-        """The same for what was synced, and is of an older version than the servers have."""
+        """Called with the quarantine path when synced writes are based on a superseded version."""
         self.refused: Callable[[Container, str, str], None] = _log_refused
-        """The same for what was synced, and could not be published; with the reason."""
+        """Called with the quarantine path and the reason when synced writes cannot be published."""
         self._abandoned: dict[Container, str] = {}
-        """Such containers, with the reason, as long as they are open."""
+        """The open containers whose synced writes cannot be published, with the reason."""
         self.checked: Callable[[], None] = _nothing
-        """Called when everything was checked once that only this machine has."""
+        """Called when all local-only data has been verified once."""
         self._broken: set[Container] = set()
-        """Those that are damaged, as long as they are open."""
+        """The damaged containers that are still open."""
         self._unsynced: dict[Container, None] = {}
-        """Those with bytes that only this machine has, which may not be on stable storage."""
+        """The containers with local-only data that may not be on stable storage."""
         self.rebased: Callable[[Container, int], None] = lambda container, size: None
-        """Called when the servers have got so many bytes of a container that is being changed."""
+        """Called with the size that the servers have received of a container that is being
+        changed."""
         self._set_aside: list[str] = []
-        """Files for people that may not be on stable storage."""
+        """The quarantined files that may not be on stable storage."""
         self._is_renamed = False
         """Whether names in the directory may not be on stable storage."""
         self._replaced: list[str] = []
-        """Paths to remove once the log that made them needless is on stable storage."""
+        """Paths to remove once the log that made them obsolete is on stable storage."""
         self._named_later: dict[Container, None] = {}
-        """Containers that the servers have got. The log of changes refers to them by the names from
-        before, until it is on stable storage that they are sent."""
+        """Containers that were sent. The offline log refers to their old names until the record of
+        the sending is on stable storage."""
         self._unwatched_bytes = 0
-        """So much may be written before the free room on the disk is looked at."""
+        """How much may be written before the free disk space is checked again."""
         self.left: list[Container] = []
-        """Containers that were synced, and not published before the last mount ended. They are
-        published before they can be opened, or set aside."""
+        """Containers that were synced but not published when the last mount ended. They are
+        published or quarantined before they can be opened."""
 
-    # --- as a Room for each of them
+    # --- the Space protocol of the containers
 
     def open(self, path: str) -> File:
         return self._disk.open(path, create=path.startswith(_NEW))
@@ -133,7 +134,7 @@ class Containers:
     def takes(self, new_bytes: int) -> None:
         self.bytes += new_bytes
         if self.is_cut_off():
-            return  # what is deleted cannot be fetched again; see ``is_full``
+            return  # offline, evicted files cannot be fetched again; see ``is_full``
         while victim := self._idle.victim(0 if self._is_over_capacity else self._count_max):
             self.drop(victim)
 
@@ -142,18 +143,18 @@ class Containers:
         return self.bytes > self.capacity_bytes
 
     def is_full(self, new_bytes: int) -> None:
-        if self.is_cut_off():  # what is deleted cannot be fetched again
+        if self.is_cut_off():  # evicted files cannot be fetched again
             self.make_space(new_bytes)
         else:
             self.clear()
 
     def clear(self) -> None:
-        """Delete everything that is not needed."""
+        """Evict all evictable containers."""
         while victim := self._idle.victim():
             self.drop(victim)
 
     def make_space(self, new_bytes: int = SPACE_BYTES) -> bool:
-        """Delete so many bytes that are not needed, if there are any; whether there were."""
+        """Evict up to ``new_bytes`` of expendable data. Return whether there was any."""
         end = self.bytes - new_bytes
         existed = self._idle.victim() is not None
         while self.bytes > end and (victim := self._idle.victim()):
@@ -166,7 +167,8 @@ class Containers:
         return bool(self._replaced)
 
     async def make_space_later(self) -> bool:
-        """Delete them; whether there were any. As ext4 commits its journal when it is full."""
+        """Sync the log so that those files are deleted, as ext4 commits its journal when it is
+        full. Return whether there were any."""
         if not self._replaced:
             return False
         await self.sync_log()
@@ -182,14 +184,14 @@ class Containers:
             self.reserve()
             self.keeps_ancestor(container)
         if not container.kept:
-            self.protect(container)  # what is written is nowhere else
+            self.protect(container)  # the written data exists nowhere else
         self._unwatched_bytes -= new_bytes
         if self._unwatched_bytes < 0:
             self._watch(new_bytes)
 
     def keeps_ancestor(self, container: Container) -> bool:
-        """A container is about to be changed in place: keep its bytes, if that makes sense. False:
-        they must be read from the device, see ``read_ancestor``."""
+        """Store the ancestor of a container that is about to be changed in place, if one is needed.
+        Return False if its data must be read from the device: see ``read_ancestor``."""
         if container.changed or self.ancestors is None or not self.is_cut_off():
             return True
         inode, version, size = container.inode, container.version, container.size
@@ -203,14 +205,14 @@ class Containers:
         return True
 
     async def read_ancestor(self, container: Container) -> None:
-        """The same for bytes that are not in the page cache."""
+        """Store the ancestor of a container whose data is not in the page cache."""
         if self.ancestors is not None and not self.keeps_ancestor(container):
             self._unwatched_bytes -= container.size
             parts = _parts(container.path)[: len(Ancestor._fields)]
             await self.ancestors.copy_file(container.path, Ancestor(*parts))
 
     def _watch(self, new_bytes: int) -> None:
-        """NO_SPACE if these bytes leave too little on the disk."""
+        """Raise NO_SPACE if writing ``new_bytes`` leaves too little free disk space."""
         while True:
             total_bytes, free_bytes = self._disk.space()
             left_bytes = free_bytes - new_bytes - min(FREE_BYTES, total_bytes // 32)
@@ -220,11 +222,11 @@ class Containers:
             if not self.make_space(-left_bytes):
                 raise TideError(
                     Code.NO_SPACE,
-                    "the disk of the cache folder is full, and no server can take what is written",
+                    "the disk of the cache directory is full, and the mount is offline",
                 )
 
     def hoard_changed(self, hoard: Hoarded) -> None:
-        """From now on these containers are exempt from eviction, and no others."""
+        """Replace the set of containers that are exempt from eviction."""
         self._idle.hoard_changed(hoard)
 
     # --- finding
@@ -235,8 +237,8 @@ class Containers:
         return found[-1] if found else None
 
     def is_old_open(self, inode: int, version: int) -> bool:
-        """Whether the file is open with other content than the next open(2) gets, if the servers
-        have it at ``version``."""
+        """Whether the file is open with contents other than those that the next open(2) would get,
+        given the remote ``version``."""
         found = self._of.get(inode)
         if not found:
             return False
@@ -271,22 +273,22 @@ class Containers:
         """The bytes in containers that were changed."""
         return sum(container.data.bytes for container in self._changed)
 
-    # --- their lives
+    # --- life cycle
 
     def make(self, inode: int, version: int) -> Container:
-        """Make an empty container. It counts as open, and is the newest only after ``prefer``."""
+        """Create an empty container. It counts as open, and is the newest only after ``prefer``."""
         self._number += 1
         container = Container(self, inode, version, 0, f"{_NEW}.{self._number:x}")
         container.openings = 1
         return container
 
     def enter(self, container: Container) -> None:
-        """Count one opening more."""
+        """Increment the open count."""
         container.openings += 1
         self._idle.discard(container)
 
     def leave(self, container: Container) -> None:
-        """Count one opening less. Old versions that nobody has open are deleted."""
+        """Decrement the open count. An old version is deleted at its last close."""
         container.openings -= 1
         if container.openings or container.changed:
             return
@@ -314,7 +316,7 @@ class Containers:
         self.takes(0)
 
     def review(self, container: Container) -> None:
-        """The file may not be pinned any more."""
+        """Make a closed container evictable if its file is no longer pinned."""
         if not container.openings and container not in self._idle:
             self.enter(container)
             self.leave(container)
@@ -332,8 +334,8 @@ class Containers:
             self.drop(other, later=self.is_cut_off() or is_only_here(container))
 
     def use_once(self, container: Container) -> None:
-        """A container has bytes of several versions, for one open(2). It does not replace a hoarded
-        version, which is still needed offline."""
+        """Register a container that mixes several versions, for a single open(2). It does not
+        replace a hoarded version, which is still needed offline."""
         self.settle(container, 0, None)
         newest = self.newest(container.inode)
         if newest is not None and self._idle.hoard.protects(newest):
@@ -342,8 +344,7 @@ class Containers:
             self.prefer(container)
 
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
-        """Keep this as the content of a file at this data version. Zeros follow it up to
-        ``size``."""
+        """Cache ``content`` as this data version of a file, padded with zeros to ``size``."""
         newest = self.newest(inode)
         if newest is not None and (newest.changed or newest.version == version):
             return
@@ -358,7 +359,7 @@ class Containers:
         self.leave(container)
 
     def outdate(self, inode: int) -> None:
-        """The newest container may be out of date: only those who have it open go on using it."""
+        """Invalidate the newest container. Only existing handles continue to use it."""
         newest = self.newest(inode)
         if newest is not None and not newest.changed and not is_only_here(newest):
             self.settle(newest, 0, None)
@@ -369,7 +370,7 @@ class Containers:
             self.abandon(container, "this mount has lost its lock on the file")
 
     def abandon(self, container: Container, reason: str) -> None:
-        """Give up publishing the changes of a container. If they were synced, it is set aside at
+        """Give up publishing the changes of a container. If they were synced, it is quarantined at
         its last close, unless a later write gets it published."""
         if container.kept:
             self._abandoned[container] = reason
@@ -378,8 +379,8 @@ class Containers:
         self.leave(container)
 
     def settle(self, container: Container, version: int, checksum: int | None) -> None:
-        """A container has the bytes that the servers have at ``version``; 0: at no version, so only
-        those who have it open use it. Without a checksum it is not found again after a restart."""
+        """Mark a container as clean at ``version``; with 0, only existing handles use it. Without a
+        checksum it does not survive a restart."""
         self._unsent.pop(container, None)
         self._changed.pop(container, None)
         self._unsynced.pop(container, None)
@@ -408,28 +409,29 @@ class Containers:
         self._rename(container, _path(f"{DIRECTORY}/", parts))
 
     def settle_unsent(self, container: Container, version: int, checksum: int) -> None:
-        """A container has the bytes that the servers will have at ``version`` when the modification
-        log is sent. Until then its name must not say so: the servers may get other bytes at that
-        version."""
+        """Mark a container as clean at the ``version`` that the servers will have when the
+        write-back log is sent. Until then its name must not contain that version, which may get
+        other data."""
         self.settle(container, version, None)
         container.checksum = checksum
         self._unsent[container] = None
 
     def unsent(self) -> list[Container]:
-        """The containers of which that is so."""
+        """The containers that wait for the write-back log."""
         return list(self._unsent)
 
     def sent(self, container: Container) -> None:
-        """The servers have the bytes of such a container."""
+        """Record that the write-back log has sent the data of a container."""
         if container in self._unsent and not container.changed:
             self.settle(container, container.version, container.checksum)
 
     def rebase(self, container: Container, attributes: Attributes) -> None:
-        """The servers have got a container that is being changed, at this version and size."""
+        """Rebase a container that is being changed on the version and size that the servers now
+        have."""
         container.version, container.version_size = attributes.data_version, attributes.size
         if container.kept:
             container.kept = False
-            self.protect(container, synced=was_synced(container))  # its name says the version
+            self.protect(container, synced=was_synced(container))  # its name contains the version
         self.rebased(container, attributes.size)
 
     async def keep(self, container: Container) -> None:
@@ -441,8 +443,8 @@ class Containers:
             await self._disk.sync_directory(DIRECTORY)
 
     async def keep_open(self) -> None:
-        """Do so, once, with everything that is being written without servers, while it is written.
-        After a power cut such a file has what was written by then, and some of what came later."""
+        """Sync and rename, once, each container that is being written offline. After a power loss
+        such a file has everything that was written up to the sync, and part of the later writes."""
         unsynced = [one for one in self._changed if one.kept and not was_synced(one)]
         for container in unsynced:
             if container not in self._changed:
@@ -460,8 +462,8 @@ class Containers:
             await self._disk.sync_directory(DIRECTORY)
 
     def protect(self, container: Container, *, synced: bool = False) -> None:
-        """Name it so that it is found after the end of this process. ``synced``: the name says that
-        it can be used after the end of the machine, too."""
+        """Name a container so that it survives a process crash. ``synced``: the name marks it as
+        usable after a machine crash too."""
         if not container.kept:
             self._number += 1
             parts = container.inode, container.version, self._number
@@ -469,15 +471,15 @@ class Containers:
             container.kept = True
 
     def unprotect(self, container: Container) -> None:
-        """Its file has no name any more: after the end of this process nobody can open it."""
+        """Undo ``protect`` for an unlinked file, which cannot be opened after this process ends."""
         if container.kept:
             self._number += 1
             self._rename(container, f"{_NEW}.{self._number:x}")
             container.kept = False
 
     def drop(self, container: Container, *, later: bool = False) -> None:
-        """Delete a container, with its changes. ``later``: when the log that says so is on stable
-        storage. That is always so for bytes that only this machine has."""
+        """Delete a container, with its changes. ``later``: only when the log that records this is
+        on stable storage. Local-only data is always deleted in that way."""
         is_named_later = container in self._named_later
         self._detach(container)
         if later or is_only_here(container) or is_named_later:
@@ -486,7 +488,7 @@ class Containers:
             self._remove(container.path)
 
     def _detach(self, container: Container) -> None:
-        """Nobody can open it any more."""
+        """Remove a container from all indexes, so that it cannot be opened."""
         self._unsynced.pop(container, None)
         self._broken.discard(container)
         self._abandoned.pop(container, None)
@@ -507,7 +509,7 @@ class Containers:
             container.when_gone(container)
 
     def set_aside(self, container: Container) -> str:
-        """Keep a container only for people to look at; its new path in the directory."""
+        """Quarantine a container for the user. Return its new path in the cache directory."""
         self._detach(container)
         path = _free_aside(self._disk, container.inode)
         self._rename(container, path)
@@ -515,12 +517,12 @@ class Containers:
         return path
 
     def kept_aside(self) -> list[str]:
-        """The paths of all containers that were set aside, and of nothing else there."""
+        """The paths of all quarantined containers, excluding other files in the quarantine."""
         names = self._disk.names(ASIDE) if self._disk.exists(ASIDE) else []
         return [f"{ASIDE}/{name}" for name in names if name.startswith(_ASIDE_NAME)]
 
     def give_away(self, container: Container) -> str:
-        """The same for a container that could be opened."""
+        """Quarantine a container that could still be opened. Return its new path."""
         self._idle.discard(container)
         self._unsent.pop(container, None)
         self._changed.pop(container, None)
@@ -533,8 +535,8 @@ class Containers:
         return self.set_aside(container)
 
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
-        """The file was removed: delete the containers that nobody has open. ``keeps_basis``:
-        another client may have replaced it, so a large one stays for the fetch of its successor."""
+        """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
+        replaced the file, so a large container is retained as the delta basis for its successor."""
         for container in list(self._of.get(inode, ())):
             if keeps_basis and container in self._idle and not is_only_here(container):
                 for needless in self.by_size.retire(container, self.capacity_bytes):
@@ -544,42 +546,43 @@ class Containers:
                 self.drop(container, later=self.is_cut_off())
 
     async def verify(self, container: Container) -> bool:
-        """Whether a container has the checksum in its name. (The machine may have stopped before
-        all of it was on the disk, or while it was changed.) If not, it is deleted when it is
-        closed, or kept aside if no server has it."""
+        """Whether a container has the checksum in its name. It may not after a machine crash during
+        a change, or before it was fully on the disk. Such a container is deleted when it is closed,
+        or quarantined if it is local-only."""
         try:
             container.verified = await checksum_read(container) == container.checksum
         except TideError as error:
-            log.info("a cached file is given up: %s", error)
+            log.info("a cached file is unreadable: %s", error)
         if not container.verified and is_only_here(container):
             self._broken.add(container)
         return container.verified
 
-    # --- bytes that only this machine has
+    # --- local-only data
 
     def only_here(self) -> list[Container]:
-        """All complete containers with such bytes."""
+        """All complete containers with local-only data."""
         found = (one for containers in self._of.values() for one in containers)
         return [one for one in found if is_only_here(one) and not one.changed]
 
     def has(self, inode: int, version: int) -> bool:
-        """Whether there are bytes of this version."""
+        """Whether a clean container of this version exists."""
         return any(one.version == version and not one.changed for one in self._of.get(inode, ()))
 
     def may_be_unsynced(self, inode: int) -> None:
-        """An earlier process has stored the file, and may not have synced it."""
+        """Include in the next sync a file that an earlier process stored, possibly without
+        syncing."""
         newest = self.newest(inode)
         if newest is not None and is_only_here(newest):
             self._unsynced[newest] = None
 
     def sync_with_log(self, inode: int) -> None:
-        """Logged changes are useless without this cached file, so the next sync includes it."""
+        """Include a cached file in the next sync, because logged changes are useless without it."""
         newest = self.newest(inode)
         if newest is not None and not newest.changed:
             self._unsynced[newest] = None
 
     async def sync(self) -> Callable[[], None]:
-        """Implements ``Contents``, to which the log of changes refers."""
+        """Implements ``Contents`` for the offline log."""
         await self._sync_aside()
         replaced, named_later = list(self._replaced), list(self._named_later)
         unsynced, self._unsynced = self._unsynced, {}
@@ -601,7 +604,7 @@ class Containers:
         if failures:
             self._is_renamed = True
             raise failures[0]
-        if is_renamed:  # else a name could be that of an older version than the log knows
+        if is_renamed:  # otherwise a name could have an older version than the log
             await self._sync_names()
 
         def synced() -> None:
@@ -616,7 +619,7 @@ class Containers:
         return synced
 
     async def _sync_aside(self) -> None:
-        """The list of conflicts names these files."""
+        """Sync the quarantined files, to which the conflict list refers."""
         if not self._set_aside:
             return
         paths = list(self._set_aside)
@@ -639,13 +642,13 @@ class Containers:
             raise
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
-        """Where the bytes are that a file had, in the directory of the cache; empty: nowhere."""
+        """The path in the cache directory of a file's contents at ``before``; empty: not stored."""
         if self.ancestors is None:
             return ""
         version = before.data_version
         if not before.size:
             self.ancestors.copy(inode, version, b"")
-        # It stays a container until the log that has replaced it is synced, by the same mount.
+        # It stays a container until this mount has synced the log that replaced it.
         live = [one.path for one in self._of.get(inode, ()) if not one.changed]
         for path in live + self._replaced:
             parts = _parts(path)
@@ -655,7 +658,8 @@ class Containers:
         return await self.ancestors.find(inode, version)
 
     def _is_ancestor(self, path: str) -> bool:
-        """Whether a replaced container is kept because of what has replaced it."""
+        """Move a replaced container to the ancestors if a change is based on it. Return whether it
+        was moved."""
         parts = _parts(path)
         if self.ancestors is None or len(parts) != len(Whole._fields):
             return False
@@ -691,7 +695,7 @@ class Containers:
             self._disk.remove(path)
         except TideError as error:
             if error.code is not Code.NO_ENTRY:
-                log.warning("a cached file stays: %s", error)
+                log.warning("cannot delete a cached file: %s", error)
 
     def find_all(self) -> None:
         """Find the containers of an earlier mount."""
@@ -716,7 +720,7 @@ class Containers:
         self.takes(0)
 
     def _found(self, path: str) -> Container | None:
-        """The container with this path; None: there was nothing of use, and it is deleted."""
+        """Load the container at a path. A useless file is deleted, and None is returned."""
         parts = _parts(path)
         if len(parts) == len(Whole._fields):
             whole = Whole(*parts)
@@ -737,7 +741,7 @@ class Containers:
 
 
 def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
-    """All complete containers in the directory, by inode and data version, to look at them."""
+    """All complete containers in the directory, by inode and data version, for inspection."""
     found = {}
     space = Containers(disk, 0)
     for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
@@ -753,17 +757,17 @@ def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
 
 
 def is_only_here(container: Container) -> bool:
-    """Whether no server has the bytes from which it was made."""
+    """Whether the container's version is local-only."""
     return container.version > LOCAL_VERSIONS
 
 
 def was_synced(container: Container) -> bool:
-    """Whether a container that was changed has a name that says so: later writes may not be."""
+    """Whether a changed container's name marks it as synced. Later writes may not be synced."""
     return container.path.startswith(_KEPT)
 
 
 def is_named_whole(container: Container) -> bool:
-    """Whether its name has the checksum of its bytes."""
+    """Whether the container's name has the checksum of its data."""
     return not container.changed and len(_parts(container.path)) == len(Whole._fields)
 
 
@@ -819,8 +823,8 @@ async def open_containers(
     ancestors: Ancestors | None = None,
     hoard: Hoarded = NO_HOARD,
 ) -> Containers:
-    """The containers in the directory, if they are of this cluster; otherwise the directory is
-    initialized."""
+    """Open the containers in the directory if they belong to this cluster; otherwise initialise the
+    directory."""
     identity = f"{FORMAT}\n{cluster}\n".encode()
     if await _read(disk, IDENTITY) != identity:
         await _begin(disk, identity)
@@ -830,14 +834,14 @@ async def open_containers(
 
 
 async def cluster_of(disk: Disk) -> str:
-    """The id of the cluster whose files are in the directory; empty: of none."""
+    """The ID of the cluster whose files are in the directory; empty: none."""
     lines = (await _read(disk, IDENTITY)).decode(errors="replace").splitlines()
     return lines[1] if len(lines) == 2 and lines[0] == FORMAT else ""
 
 
 async def _begin(disk: Disk, identity: Buffer) -> None:
-    """Initialize a directory that is new, damaged, or of another cluster. Bytes in it that no
-    server has are set aside."""
+    """Initialise a directory that is new, damaged, or belongs to another cluster. Local-only data
+    in it is quarantined."""
     for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
         path = f"{DIRECTORY}/{name}"
         parts = _parts(path)
@@ -845,7 +849,7 @@ async def _begin(disk: Disk, identity: Buffer) -> None:
         if parts and (is_changed or (len(parts) > 1 and parts[1] > LOCAL_VERSIONS)):
             aside = _free_aside(disk, parts[0])
             disk.rename(path, aside)
-            log.warning("what was written to a file of another cluster is kept as %s", aside)
+            log.warning("unsent data of another cluster is kept as %s", aside)
     for path in (IDENTITY, DIRECTORY):
         if disk.exists(path):
             disk.remove(path)

@@ -1,9 +1,10 @@
 """Transfers whole files between containers and servers.
 
 A file is fetched in pieces, several at a time, and all must be of one version: if the file changes
-meanwhile, it is fetched again. A changed container is *published*. Its bytes are written to a file
-without a name, in the ordinary way; then one entry of the log moves them to its own file, in place
-of everything there. Content that fits into the inode goes with that entry.
+meanwhile, it is fetched again. A changed container is *published*. Its data is written to an
+unnamed staging file through the ordinary write path; then one entry of the operation log moves the
+data to the target file, replacing its contents. Data that fits into the inode is sent with that
+entry.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ SOURCE_MODE = 0o600
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 _LOST = frozenset({Code.SESSION_EXPIRED, Code.STALE_HANDLE})
-"""The session has expired, with the file without a name: start again."""
+"""Errors that mean that the session has expired, and the staging file with it: start again."""
 
 
 class UnclearError(TideError):
-    """The session has expired before a Publish was answered. Its outcome is not known."""
+    """A Publish is in doubt, because the session expired before the reply."""
 
 
 class Transfers:
@@ -56,12 +57,12 @@ class Transfers:
         self._reader = core.reader
         self._writer = core.writer
 
-    # --- here
+    # --- fetching
 
     async def fetch(self, file: File, container: Container, sums: dict[Range, int]) -> int:
-        """Fetch a file into a container; the checksum. The caller must check that the file did not
-        change meanwhile. ``sums`` has the checksum of each piece that the container has: an
-        interrupted fetch resumes when it is called again with the same ones."""
+        """Fetch a file into a container, and return the checksum. The caller must check that the
+        file did not change meanwhile. ``sums`` has the checksum of each fetched piece: passing it
+        again resumes an interrupted fetch."""
         size = file.server_size
         whole = [(0, size)]
         is_large = size > min(CHUNK_BYTES, SPARSE_MIN_BYTES)
@@ -95,7 +96,7 @@ class Transfers:
     async def stored(self, file: File, size: int) -> list[Range]:
         """The ranges of a large file that are not holes."""
         if file.inline is None:
-            await self._reader.fetch(file, 0, 1)  # learns whether it is in the inode
+            await self._reader.fetch(file, 0, 1)  # finds out whether the data is inline
         if file.inline:
             return [(0, min(size, INLINE_MAX_BYTES))]
         chunks = [
@@ -104,17 +105,17 @@ class Transfers:
         ]
         return await without_holes(self._backend, file, list(IntervalSet(chunks)))
 
-    # --- there
+    # --- publishing
 
     async def publish(
         self, file: File, container: Container, *, base: int = 0, sync: bool
     ) -> tuple[Node, int | None]:
-        """Replace a file's content by that of the container. The reply, and the checksum if it is
-        known. Nothing may write to the container meanwhile.
+        """Replace a file's contents with those of the container. Return the reply, and the checksum
+        if it is known. Nothing may write to the container meanwhile.
 
         ``base``: replace only that data version, otherwise LAYOUT_CHANGED; 0: any version.
-        ``sync``: sync the bytes first. UnclearError: other clients may have seen the new content
-        and replaced it since, or it was never there.
+        ``sync``: sync the data first. UnclearError: either the new contents were published and have
+        since been replaced, or they were never published.
         """
         retry = self._backend.retry()
         locked_in, known = file.locked_in, file.version
@@ -134,13 +135,13 @@ class Transfers:
                 if locked_in is not None:
                     raise  # the lock for these changes is lost
                 if isinstance(error, UnclearError):
-                    # A later version may have replaced it: it must not come back.
+                    # A later version may have replaced these contents: they must not reappear.
                     unclear, base = error, base or known
                 await retry.pause(error)
 
     async def _as_published(self, container: Container, unclear: UnclearError) -> Node:
-        """A Publish has an unknown outcome, and the file has changed since. If the file is as the
-        Publish would have made it, it was carried out."""
+        """Resolve a Publish in doubt whose file has changed since. It was applied if the file has
+        the size and mtime that it would have set."""
         found = await self._backend.meta.call(GetAttributes(container.inode))
         there = found.attributes
         if (there.size, there.mtime_ns) != (container.size, container.mtime_ns):
@@ -179,9 +180,9 @@ class Transfers:
     async def stage(
         self, container: Container, beside: int, *, sync: bool
     ) -> tuple[File, int | None]:
-        """Write the bytes of a container to a file without a name, which a Publish can name as its
-        source. The caller must ``drop`` it. ``beside``: an inode in the same volume. Also the
-        checksum, if it is known."""
+        """Write a container to an unnamed file that can be the source of a Publish. Return the
+        file, which the caller must ``drop``, and the checksum if it is known. ``beside``: an inode
+        in the same volume."""
         source, remaining = await self.begin(container, beside)
         try:
             total = await self.write(container, source, remaining)
@@ -194,8 +195,9 @@ class Transfers:
         return source, total
 
     async def begin(self, container: Container, beside: int) -> tuple[File, list[Range]]:
-        """Create the staging file for a container. Also the ranges that remain to be written."""
-        known = self._attributes.peek(container.inode)  # the bytes count for the file's owner
+        """Create the staging file for a container. Return it with the ranges that remain
+        unwritten."""
+        known = self._attributes.peek(container.inode)  # the data is charged to the file's owner
         uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
         made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
         source = self._open_files.open_made(made.attributes)
@@ -212,8 +214,8 @@ class Transfers:
         ranges: list[Range],
         overwrites: IntervalSet | None = None,
     ) -> int:
-        """Write ranges to the staging file; the sum of their checksums. Pieces of zeros stay holes,
-        unless they intersect ``overwrites``, where the staging file has other bytes."""
+        """Write ranges to the staging file, and return the sum of their checksums. Pieces of zeros
+        stay holes, unless they intersect ``overwrites``, where the staging file has other data."""
         total = 0
         for start, end in pieces(ranges):
             piece = await exactly(container, start, end)
@@ -229,8 +231,8 @@ class Transfers:
         return total % CHECKSUM_END
 
     async def drop(self, source: File) -> None:
-        """Close the file without a name: it is empty now, or its upload has ended. This does not
-        wait for a link that is slow or cut."""
+        """Close a staging file that is empty, or whose upload has ended. This does not wait for a
+        slow or broken link."""
         with trio.CancelScope(shield=True):
             if source.modified or source.reserved:
                 await self._writer.abandon(source)

@@ -1,20 +1,20 @@
-"""Session semantics (Howard et al. 1988): an open file keeps the content that it was opened with.
+"""Session semantics (Howard et al. 1988): an open file keeps the contents that it was opened with.
 
-An open(2) gets a *container* with all bytes of the file (`client/wholefile/container.py`). All
-reads and writes go there until the close, whatever other clients do. A close publishes what was
-written, all at once. Processes of one mount share the container of a version, and see each other's
-writes at once. A later open(2) that finds another version gets another container, so an open file
-never changes under its readers.
+An open(2) gets a *container* with all data of the file (`client/wholefile/container.py`). All reads
+and writes use it until the close, whatever other clients do. A close publishes the writes
+atomically. Processes of one mount share the container of a version, and see each other's writes at
+once. A later open(2) that finds another version gets another container, so an open file never
+changes under its readers.
 
-The promise of the metaservers (`client/vfs/leases.py`) is AFS's callback: while it lasts, a
-container of the promised version is opened without a request.
+The lease (`client/vfs/leases.py`) is AFS's callback: while it lasts, a container of the leased
+version is opened without a request.
 
-Files that are opened with O_APPEND have no container: their bytes go behind those of other clients,
-as in every mode. In a mode that works without servers they have one, and what was appended to it is
-sent soon after (`tails.py`).
+Files that are opened with O_APPEND have no container: their data follows that of other clients, as
+in every mode. In mode ``coda`` they do have a container, and the appended data is sent soon after
+(`tails.py`).
 
-Locks are consistency points, as in every mode. What was written before is published, and the next
-holder of the lock has the newest version in the file through which it has locked.
+Locks are consistency points, as in every mode. Earlier writes are published, and the next holder of
+the lock sees the newest version through the handle with which it locked.
 """
 
 from __future__ import annotations
@@ -84,8 +84,8 @@ class WholeFiles:
     # --- attributes
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
-        """With a ``handle``, the attributes of the version that is open. But the kernel has one
-        size for all who have the same node open, so all of them must have the same version open."""
+        """With a ``handle``, return the attributes of the open version. The kernel has one size per
+        node, so this applies only if all handles of the node have the same version open."""
         opened = None if handle is None else self._open_files.handles.get(handle)
         known = self._getattr(inode, handle)
         if not isinstance(opened, Session):
@@ -102,8 +102,8 @@ class WholeFiles:
         return then(known, own)
 
     def _getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
-        """An open file that was removed while this machine worked without servers has all its bytes
-        here, and is used like any other that has no name."""
+        """Get attributes. An open file that was removed while the mount was offline is fully
+        cached, and behaves like any other unlinked file."""
         known = self._pages.getattr(inode, handle)
         if self._local is None:
             return known
@@ -152,12 +152,12 @@ class WholeFiles:
 
     @property
     def _is_cut_off(self) -> bool:
-        """Whether this machine answers in place of the servers."""
+        """Whether the emulator serves requests."""
         return self._local is not None and self._local.emulates
 
     def _is_resized_here(self, inode: int, size: int) -> bool:
-        """Whether a truncation of a closed file changes its container, and not the file on the
-        servers: without them, or if they may be lost before the container is fetched again."""
+        """Whether truncating a closed file changes its container instead of the remote file. It
+        does offline, or if the mount may go offline before the container is fetched again."""
         if self._local is None or self._local.emulates:
             return self._local is not None
         newest, known = self._containers.newest(inode), self._attributes.trusted(inode)
@@ -166,15 +166,14 @@ class WholeFiles:
         return max(size, newest.size) <= KEPT_FILE_MAX_BYTES
 
     def _resized(self, inode: int, known: Known) -> Known:
-        """The file was truncated on the servers. Without them its container would show the bytes
-        from before."""
+        """Invalidate the container after a remote truncation: offline it would show the old
+        data."""
         if self._local is not None:
             self._containers.outdate(inode)
         return known
 
     async def _resize_closed(self, inode: int, new: NewAttributes) -> Known:
-        """truncate(2) of a file that nobody here has changed, without servers: as if it were
-        opened, changed and closed."""
+        """Truncate an unchanged file locally, as if it were opened, changed and closed."""
         assert new.size is not None, "see setattr"
         if new.size > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
@@ -193,7 +192,8 @@ class WholeFiles:
                 self._containers.leave(container)
         finally:
             self._files.released(file)
-        rest = new._replace(size=None)  # an empty one would be a chown(2): that kills privileges
+        # an empty request would be a chown(2), which kills privileges
+        rest = new._replace(size=None)
         if rest == NewAttributes():
             return await settled(self.getattr(inode, None))
         return await settled(self.setattr(inode, rest, None))
@@ -207,7 +207,7 @@ class WholeFiles:
 
     def _to_cut(self, inode: int, handle: int | None) -> Container | None:
         """The container that a truncation changes: that of the open file, or the one with changes.
-        None: the file on the servers."""
+        None: the remote file is truncated."""
         if handle is not None:
             opened = self._open_files.usable(handle)
             return opened.container if isinstance(opened, Session) else None
@@ -217,7 +217,7 @@ class WholeFiles:
     def _with_time(
         self, inode: int, new: NewAttributes, done: MaybeAwaitable[Known]
     ) -> MaybeAwaitable[Known]:
-        """An mtime that is set now must stay when earlier writes are published later."""
+        """Preserve an explicitly set mtime when earlier writes are published later."""
         if new.mtime_ns is None and not new.mtime_now:
             return done
 
@@ -253,8 +253,8 @@ class WholeFiles:
         return self._begin(file, found, flags)
 
     def _needs_servers(self, file: File, found: Container | None) -> bool:
-        """Whether an open(2) must fetch the file; or send what was appended here, because others
-        may have appended, too."""
+        """Whether an open(2) must fetch the file, or send local appends because other clients may
+        have appended too."""
         if found is None:
             return bool(file.size or file.modified)
         return self._tails.of(found) is not None and not self._is_cut_off
@@ -274,7 +274,7 @@ class WholeFiles:
         return self._begin(file, container, flags)
 
     def _begin(self, file: File, container: Container, flags: int) -> Opened:
-        """The container counts as open already."""
+        """Create the handle for a container that already counts as open."""
         self.publisher.bases.opened(container)
         known = self._attributes.peek(file.inode)
         is_known = known is not None and known.attributes.data_version == container.version
@@ -293,8 +293,7 @@ class WholeFiles:
         return Opened(handle, keep_cache=False, direct_io=True, local=session)
 
     def _will_be_read(self, file: File, container: Container) -> None:
-        """The kernel may read the file directly, which does not show here: so it counts as read
-        now."""
+        """Update the atime now, because the mount does not see the kernel's passthrough reads."""
         known = self._attributes.peek(file.inode)
         if container.changed or known is None:
             self._metadata.was_read(file.inode)
@@ -343,8 +342,8 @@ class WholeFiles:
     async def _write_when_free(
         self, opened: Session, offset: int, data: Buffer, *, append: bool
     ) -> int:
-        """Write when the container is not being published: it must not change meanwhile. On a full
-        disk what was removed makes room first."""
+        """Write once the container is not being published, during which it must not change. On a
+        full disk, first reclaim the space of removed files."""
         async with opened.container.still:
             await self._containers.read_ancestor(opened.container)
             try:
@@ -356,7 +355,7 @@ class WholeFiles:
         return await settled(written)
 
     def _changed_through(self, opened: Session) -> None:
-        """An application has changed the container."""
+        """Record that an application has changed the container."""
         opened.file.error_reported = False
         self._containers.prefer(opened.container)
 
@@ -365,10 +364,10 @@ class WholeFiles:
     def flush(
         self, opened: OpenFile, owner: int | None, *, inherited: bool
     ) -> MaybeAwaitable[None]:
-        """Publish at the close(2) of a process that has written. This may not be the last close,
-        and the kernel does not say. A shell opens a file and closes a second descriptor of it
-        before it starts the program that writes. So what other processes have written is published
-        by ``release``."""
+        """Publish at the close(2) of a process that has written. The kernel does not report whether
+        this is the last close. A shell opens a file and closes a second descriptor of it before it
+        starts the program that writes. So the writes of other processes are published by
+        ``release``."""
         if not isinstance(opened, Session):
             return self._pages.flush(opened, owner, inherited=inherited)
         if not opened.container.changed or not opened.published_by(owner, inherited):
@@ -404,8 +403,8 @@ class WholeFiles:
         return self._pages.sync(opened, data_only=data_only)
 
     async def _sync_where_possible(self, opened: OpenFile, syncing: Awaitable[None]) -> None:
-        """The servers may be lost meanwhile. Then this machine has what they did not get. Or a file
-        was removed while they did not know that it is open: then nobody can open it again."""
+        """Sync remotely, or locally if the mount goes offline meanwhile. A file that was removed
+        while the servers did not know that it was open needs no sync: it cannot be opened again."""
         try:
             await syncing
         except TideError as error:
@@ -416,7 +415,7 @@ class WholeFiles:
             await self._sync_here(opened)
 
     async def _sync_here(self, opened: OpenFile) -> None:
-        """On this machine's disk, and in the log of changes."""
+        """Sync a file to the local disk and the offline log."""
         assert self._local is not None
         if isinstance(opened, Session) and opened.container.changed:
             await self._publish_and_tell(opened)
@@ -449,7 +448,8 @@ class WholeFiles:
         return None
 
     async def _release_when_free(self, opened: Session) -> None:
-        """Its tail is on the way to the servers, and counts as written through pages until then."""
+        """Release a file after its tail has been sent. Until then the tail counts as paged
+        writes."""
         async with opened.container.still:
             pass
         releasing = self.release(opened)
@@ -457,8 +457,8 @@ class WholeFiles:
             await releasing
 
     async def _release_changed(self, opened: Session) -> None:
-        """Publish what no close(2) has: see ``flush``; or what was changed later through a
-        mapping. What was synced is published later if there is no room for it."""
+        """Publish the writes that no close(2) has published (see ``flush``), and later changes
+        through a mapping. If the servers lack space, synced data is published later."""
         file, container = opened.file, opened.container
         is_later = False
         try:
@@ -509,7 +509,7 @@ class WholeFiles:
         return opened.container.seek(offset, whence == os.SEEK_DATA)
 
     async def _seek_written(self, container: Container, offset: int, whence: int) -> int:
-        """Bytes that were changed through a mapping are data, too, and only the kernel has them."""
+        """Seek after flushing changes made through a mapping, which only the kernel has."""
         await self._kernel.invalidate_inode(container.inode)
         return container.seek(offset, whence == os.SEEK_DATA)
 
@@ -521,21 +521,23 @@ class WholeFiles:
         target_offset: int,
         length: int,
     ) -> MaybeAwaitable[int]:
-        """The kernel copies local files as fast as the vfs could."""
+        """Clone a range, except in containers: the kernel copies local files as fast as the vfs
+        could."""
         if isinstance(source, Session) or isinstance(target, Session):
-            raise TideError(Code.NOT_SUPPORTED, "cloning what is on this machine's disk")
+            raise TideError(Code.NOT_SUPPORTED, "cloning a file in the file cache")
         return self._pages.copy(source, target, source_offset, target_offset, length)
 
-    # --- what was appended
+    # --- appends
 
     async def _send_tails(self, file: File) -> None:
-        """The servers get what was appended to a file."""
+        """Send the unsent appends to a file."""
         for container in self._containers.changed(file.inode):
             if self._tails.of(container) is not None:
                 await self.publisher.publish(file, container)
 
     async def _go_on_with_newest(self, file: File, old: Container) -> None:
-        """Others have changed the file as well. Nobody writes to the old version meanwhile."""
+        """Move appending handles to the newest version, after other clients have changed the file
+        too. Nothing writes to the old version meanwhile."""
         newest = await self._fetcher.open(file)
         for opened in self._open_files.handles.all():
             if not isinstance(opened, Session) or opened.container is not old:
@@ -547,7 +549,7 @@ class WholeFiles:
         self._containers.leave(newest)
 
     async def _send_tails_forever(self) -> None:
-        """Send what was appended soon, as in other modes, also if the file stays open."""
+        """Send appended data promptly, as in other modes, even if the file stays open."""
         while True:
             await self._appended.wait()
             self._appended = trio.Event()
@@ -559,13 +561,13 @@ class WholeFiles:
                 elif self._is_cut_off or self._metadata.is_unlinked(file.inode):
                     continue
                 else:
-                    with suppress(TideError):  # who closes the file gets the error
+                    with suppress(TideError):  # the close reports the error
                         await self._send_tails(file)
 
     # --- locks
 
     def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
-        """A lock works as if the file were closed and opened again."""
+        """Publish before locking: a lock acts as if the file were closed and reopened."""
         if not isinstance(opened, Session) or not opened.container.changed:
             return None
         return self.publisher.publish(opened.file, opened.container)
@@ -587,8 +589,8 @@ class WholeFiles:
             await self._kernel.invalidate_inode(opened.file.inode)
 
     async def _renew(self, file: File, old: Container, newest: Container) -> None:
-        """The kernel reads the old container directly until it is closed. So copy the newest
-        content into it, for all who have it open."""
+        """Copy the newest contents into the old container for all its handles, because the kernel
+        reads that container directly until it is closed."""
         if newest.changed:
             await self.publisher.publish(file, newest)
         async with old.still, newest.still:
@@ -602,14 +604,14 @@ class WholeFiles:
             try:
                 await self.publisher.publish(file, container)
             except TideError as error:
-                self._containers.abandon(container, str(error))  # after the lock it is too late
+                self._containers.abandon(container, str(error))  # after the unlock it is too late
                 raise
         await self._pages.before_unlock(file)
 
     # --- the mount
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Renew promises, publish what an earlier mount has left, and name containers."""
+        """Renew leases, publish what an earlier mount has left, and name containers."""
         self._leases.confirm_in(nursery)
         if self._local is not None:
             nursery.start_soon(self._send_tails_forever)

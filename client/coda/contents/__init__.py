@@ -1,1 +1,1 @@
-"""What mode ``coda`` adds to the whole-file cache."""
+"""The extensions of the file cache for mode ``coda``."""

@@ -1,10 +1,10 @@
-"""What files had on the servers before this machine changed them without: for three-way merges.
+"""Stores the base contents of files that were changed offline, for three-way merges.
 
     base/INODE.VERSION.SIZE.CHECKSUM   the file at this data version; numbers are hexadecimal
 
-Each is needed until the servers have the change, or until a person has resolved the conflict that
-names it. None is promised: large files have none, and all are deleted before an application gets
-NO_SPACE.
+An ancestor is needed until the change is reintegrated, or until the user resolves the conflict that
+refers to it. Retention is best effort: large files have no ancestor, and all ancestors are deleted
+before an application gets NO_SPACE.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _NEW = f"{DIRECTORY}/new"
 SIZE_MAX_BYTES = MIB
 COUNT_MAX = 4096
 PART_OF_CACHE = 32
-"""All of them together take at most this part of the room for containers."""
+"""Ancestors take at most this fraction (1/n) of the file cache's capacity."""
 
 
 class Ancestor(NamedTuple):
-    """The parts of a name."""
+    """The components of an ancestor's file name."""
 
     inode: int
     version: int
@@ -40,23 +40,23 @@ class Ancestor(NamedTuple):
 
     @property
     def path(self) -> str:
-        """In the directory of the cache."""
+        """The path relative to the cache directory."""
         return f"{DIRECTORY}/" + ".".join(f"{part:x}" for part in self)
 
 
 class Ancestors:
-    """Those of one mount."""
+    """The ancestors of one mount."""
 
     def __init__(
         self, disk: Disk, cache_bytes: int, is_based_on: Callable[[int, int], bool]
     ) -> None:
-        """``is_based_on``: whether the log has changes of a file that began with this version."""
+        """``is_based_on``: whether the offline log has changes based on a version of a file."""
         self.is_based_on = is_based_on
         self._disk = disk
         self._capacity_bytes = cache_bytes // PART_OF_CACHE
         self._of: dict[tuple[int, int], Ancestor] = {}
         self._failed: set[tuple[int, int]] = set()
-        """Those that could not be stored."""
+        """The ancestors that could not be stored."""
         self._bytes = 0
         disk.make_directory(DIRECTORY)
         for name in disk.names(DIRECTORY):
@@ -68,7 +68,7 @@ class Ancestors:
                 self._add(found)
 
     def lacks(self, inode: int, version: int, size: int) -> bool:
-        """Whether a file should be kept, and can be. Only versions of the servers are."""
+        """Whether a version is missing and can be stored. Only remote versions are stored."""
         return (
             0 < version <= LOCAL_VERSIONS
             and size <= SIZE_MAX_BYTES
@@ -79,11 +79,11 @@ class Ancestors:
         )
 
     def has(self, one: Ancestor) -> bool:
-        """Whether the file had these bytes at this version, as far as that is known."""
+        """Whether an ancestor with this version, size and checksum is stored."""
         return self._of.get((one.inode, one.version)) == one
 
     def take(self, path: str, one: Ancestor) -> bool:
-        """Move a file here that is not needed elsewhere; whether that was done."""
+        """Move an otherwise unneeded file into the store. Return whether it was moved."""
         if not self.lacks(one.inode, one.version, one.size):
             return False
         try:
@@ -95,7 +95,7 @@ class Ancestors:
         return True
 
     def copy(self, inode: int, version: int, content: Buffer) -> None:
-        """Keep these bytes, if there is room."""
+        """Store ``content`` as an ancestor, if there is space."""
         if not self.lacks(inode, version, len(content)):
             return
         one = Ancestor(inode, version, len(content), checksum_of_all(content))
@@ -115,12 +115,12 @@ class Ancestors:
             self._add(one)
 
     def failed(self, inode: int, version: int, error: TideError) -> None:
-        """A file cannot be kept: do not try it again and again."""
-        log.info("inode %d is not kept for merges: %s", inode, error)
+        """Record that an ancestor cannot be stored, to prevent retries."""
+        log.info("cannot store the merge base of inode %d: %s", inode, error)
         self._failed.add((inode, version))
 
     async def copy_file(self, path: str, one: Ancestor) -> None:
-        """Keep the bytes of a file that must stay where it is."""
+        """Store a copy of a file that cannot be moved."""
         if not self.lacks(one.inode, one.version, one.size):
             return
         try:
@@ -131,7 +131,7 @@ class Ancestors:
             self.copy(one.inode, one.version, content)
 
     async def _read(self, path: str, one: Ancestor) -> Buffer:
-        """The bytes on stable storage; CORRUPT if they are not those in the name."""
+        """Read and sync a file; CORRUPT if its size or checksum differs from the ancestor's."""
         file = self._disk.open(path)
         try:
             content = await file.read(0, one.size + 1)
@@ -143,8 +143,8 @@ class Ancestors:
             file.close()
 
     async def find(self, inode: int, version: int) -> str:
-        """The path of a file at this version, on stable storage; empty: there is none, or it was
-        damaged when the machine stopped."""
+        """Sync an ancestor and return its path; empty if it is missing or was damaged by a
+        crash."""
         one = self._of.get((inode, version))
         if one is None:
             return ""
@@ -158,26 +158,26 @@ class Ancestors:
         return one.path
 
     async def read(self, inode: int, version: int) -> bytes:
-        """The contents of a file at this version; empty if they were not kept."""
+        """The contents of a file at this version; empty if they are not stored."""
         if not await self.find(inode, version):
             return b""
         one = self._of.get((inode, version))
         return b"" if one is None else bytes(await self._read(one.path, one))
 
     def tidy(self, named: Collection[str]) -> None:
-        """Delete those that no change is based on, and no conflict has ``named``."""
+        """Delete the ancestors that no change is based on and no conflict refers to (``named``)."""
         self._failed.clear()
         for one in list(self._of.values()):
             if one.path not in named and not self.is_based_on(one.inode, one.version):
                 self._delete(one)
 
     def release(self, path: str) -> None:
-        """A conflict that has named it is resolved."""
+        """Delete the ancestor of a resolved conflict."""
         for one in [one for one in self._of.values() if one.path == path]:
             self._delete(one)
 
     def clear(self) -> bool:
-        """Delete all of them; whether there were any."""
+        """Delete all ancestors. Return whether there were any."""
         existed = bool(self._of)
         for one in list(self._of.values()):
             self._delete(one)
@@ -197,4 +197,4 @@ class Ancestors:
             if self._disk.exists(path):
                 self._disk.remove(path)
         except TideError as error:
-            log.warning("a file that was kept for merges stays: %s", error)
+            log.warning("cannot delete a merge base: %s", error)

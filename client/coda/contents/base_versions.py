@@ -1,9 +1,9 @@
-"""Base versions of files that stay open while the mount loses its servers or its session.
+"""Tracks the base versions of files that stay open across a disconnection or session expiry.
 
 In session semantics the last close replaces what other clients have published since the open. That
-is acceptable for a short overlap, and not for a laptop that was away for a day. So a container that
-was open across an interruption is published only over the version that it was made from. Any other
-outcome goes through the offline log, which keeps both versions.
+is acceptable for a short overlap, but not for a laptop that was offline for a day. So a container
+that was open across an interruption is published only over its base version. In any other case it
+goes through the offline log, which preserves both versions.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ class BaseVersions:
         """For each container, the attributes of its base version if they were cached."""
 
     def interrupted(self) -> None:
-        """The mount goes offline, comes back, or has lost its session."""
+        """Record the open containers when the mount goes offline, reconnects or loses its
+        session."""
         self._known = {one: known for one, known in self._known.items() if one.openings}
         for opened in self._handles.all():
             if not isinstance(opened, Session):
@@ -39,7 +40,7 @@ class BaseVersions:
                 self._known.setdefault(container, None)
 
     def opened(self, container: Container) -> None:
-        """A container was opened. If it was closed until now, it has the current version."""
+        """Handle an open. A container that was not already open has the current version."""
         if container.openings == 1 and not container.changed:
             self._known.pop(container, None)
 
@@ -56,7 +57,7 @@ class BaseVersions:
         return cached is not None and cached.attributes.data_version == container.version
 
     async def current(self, container: Container) -> int:
-        """The data version that the container may replace. LAYOUT_CHANGED: other clients have
+        """The data version that the container may replace; LAYOUT_CHANGED if another client has
         changed the file."""
         inode, attributes = container.inode, self._metadata.attributes
         if attributes.trusted(inode) is None:

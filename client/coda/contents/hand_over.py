@@ -1,9 +1,8 @@
-"""The link goes: this machine keeps what the modification log has not sent yet.
+"""Moves the unsent write-back log to the offline log when the mount goes offline.
 
-While there are servers, changes are made here first, and are in memory until the servers have them
-(`client/modlog/reintegrate.py`). When this machine begins to answer itself, they move into its log
-of changes, and the bytes of files into containers that only this machine has. That is one step:
-nothing else runs meanwhile.
+A connected mount applies changes locally first, and holds them in memory until the servers have
+them (`client/modlog/reintegrate.py`). When emulation starts, the changes move to the offline log,
+and file data moves to local-only containers. The transfer is atomic: no other task runs meanwhile.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class HandOver:
-    """That of one mount: implements ``WriteBack``."""
+    """Implements ``WriteBack`` for one mount."""
 
     def __init__(self, core: Core, local: LocalServers, containers: Containers) -> None:
         self._local = local
@@ -37,7 +36,7 @@ class HandOver:
             core.reintegrator.hand_over()
 
     def _accepted(self, records: Sequence[Record]) -> None:
-        """The servers have carried out changes as predicted."""
+        """Update the local tree with changes that the servers have applied as predicted."""
         for record in records:
             self._local.learn(record.whole_file_request, record.reply)
 
@@ -61,13 +60,13 @@ class HandOver:
         for container in self._containers.unsent():
             if container.inode not in touched:
                 self._containers.sent(container)
-            elif not container.changed:  # an earlier version, for those who have it open
+            elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
-        """The newest containers of the files whose bytes were changed. They count as open. If this
-        process ends in the middle of this, they are found again."""
-        # The last change of a file's bytes is the one that counts.
+        """Open and protect the newest containers of the written files, so that they are recovered
+        if the process dies during the transfer."""
+        # Only the last write of each file matters.
         written = {one.after[0].inode: one for one in records if _has_bytes(one)}
         links = {seen.inode: seen.links for record in records for seen in record.after}
         kept = []
@@ -77,14 +76,14 @@ class HandOver:
                 if container is not None:
                     self._containers.protect(container)
                     kept.append(container)
-            except TideError as error:  # of this machine's disk
+            except TideError as error:  # a local disk error
                 log.error("what was written to inode %d is lost: %s", inode, error)
                 self._metadata.not_as_believed([inode], error)
         return kept
 
     def _newest(self, record: Record, *, is_wanted: bool) -> Container | None:
-        """The container with the bytes of a change, or with newer ones. If it was deleted to make
-        room, the modification log has the bytes, too."""
+        """The container with the data of a change, or newer data. An evicted container is rebuilt
+        from the write-back log."""
         after = record.after[0]
         container = self._containers.newest(after.inode)
         if container is not None and (container.changed or container.version == after.data_version):
@@ -101,10 +100,10 @@ class HandOver:
         return container
 
     def _keep(self, container: Container, known: Attributes | None) -> None:
-        """A container has bytes of a file that no server has."""
+        """Retain a container whose data is not on the servers."""
         if known is None:
             self._containers.settle(container, 0, None)
-        elif container.changed:  # somebody writes to it
+        elif container.changed:  # it is being written
             self._containers.rebase(container, known)
         else:
             self._containers.settle(container, known.data_version, container.checksum)

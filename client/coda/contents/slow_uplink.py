@@ -21,8 +21,8 @@ whatever the size of the file."""
 async def watch_uplink(
     servers: DisconnectableServers, files: FileTable, chunks: ChunkClient
 ) -> None:
-    """Measure the rate while bytes wait to be sent, for ever. A link that delivers nothing is not
-    slow: the probe and the timeouts of requests decide on it."""
+    """Measure the upload rate while data is waiting, forever. A link that delivers nothing does not
+    count as slow: the probe and the request timeouts handle that case."""
     samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
     delivered_bytes = 0
     while True:

@@ -1,8 +1,8 @@
-"""What was appended to containers, in a mode that works without servers.
+"""Tracks the data appended to containers in mode ``coda``.
 
-There, a file that is opened with O_APPEND is a whole file on this machine, too, so that programs
-can append while no server answers. But with servers, several clients may append to one file. So
-only the *tail* is sent, the bytes that were appended here, to the end that the file has there.
+In this mode a file opened with O_APPEND is cached whole, so that programs can append offline. While
+connected, however, several clients may append to one file. So only the *tail*, the locally appended
+data, is sent, and it is written at the end of the remote file.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ...wholefile.store import is_named_whole
 
 
 class Tail(NamedTuple):
-    """``start``: everything before it is as it was at the container's version. ``checksum``: of
-    that, if it is known."""
+    """``start``: the offset before which the container is unchanged since its version.
+    ``checksum``: the checksum of that unchanged part, if known."""
 
     start: int
     checksum: int | None
@@ -40,23 +40,23 @@ class Tails:
         return self._of.get(container) if container.changed else None
 
     def before_append(self, container: Container) -> None:
-        """Something is about to be appended."""
+        """Record the start of the tail before an append."""
         if not container.changed:
             is_known = not container.size or is_named_whole(container)
             checksum = container.checksum if container.size else 0
             self._of[container] = Tail(container.size, checksum if is_known else None)
 
     def rebased(self, container: Container, size: int) -> None:
-        """The servers have got so much of a container."""
+        """Record that the servers have the first ``size`` bytes of a container."""
         if container in self._of:
             self._of[container] = Tail(min(size, container.size), None)
 
     def forget(self, container: Container) -> None:
-        """The tail was sent, or is not the only change any more."""
+        """Drop a tail that was sent, or is no longer the only change."""
         self._of.pop(container, None)
 
     async def checksum(self, container: Container) -> int:
-        """The checksum of a container, from no more bytes than need be."""
+        """Compute the checksum of a container, reading as little as possible."""
         tail = self.of(container)
         if tail is None or tail.checksum is None:
             return await checksum_read(container)

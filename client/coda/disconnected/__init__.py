@@ -1,1 +1,1 @@
-"""Disconnected operation, as in Coda: this machine answers when no server can be reached."""
+"""Disconnected operation, as in Coda: the mount serves requests when no server is reachable."""

@@ -1,10 +1,10 @@
-"""The log of changes that were made here while no server could be reached. Pure.
+"""The offline log: changes that were made while no server was reachable. Pure.
 
-This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). It is kept short as
-it grows (`optimise.py`). For each inode that the servers know it also keeps what they had when the
-inode was first changed here: by that, changes of others are found when the log is sent.
+This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). It is optimised as
+it grows (`optimise.py`). For each inode that exists on the servers it also stores the *base*: the
+remote state at the first local change. Reintegration uses the base to detect remote changes.
 
-All that a change writes is in one commit of the journal.
+All writes of one change are in one journal commit.
 """
 
 from collections.abc import Iterable, Iterator
@@ -46,17 +46,17 @@ class Fill(NamedTuple):
 
     @property
     def percent(self) -> int:
-        """Of the limit that is nearer."""
+        """The usage as a percentage of the nearer limit."""
         return max(100 * self.changes // self.changes_max, 100 * self.bytes // self.bytes_max)
 
     @property
     def warning(self) -> str:
-        """A sentence for people; empty: there is enough room."""
+        """A warning for the user; empty if there is enough space."""
         if self.percent < OFFLINE_WARNING_PERCENT:
             return ""
         return (
-            f"the log of changes that no server knows is {self.percent} % full"
-            f" ({self.changes:,} changes); reach the servers soon, or nothing more can be changed"
+            f"the offline log is {self.percent} % full"
+            f" ({self.changes:,} changes); reconnect soon, or further changes will be refused"
         )
 
 
@@ -77,7 +77,7 @@ class ChangeLog:
             self._note(number, change, request_of(change))
         sending = self.sending
         self._handed_out = set(() if sending is None else sending.changes)
-        """Changes that are being sent, and stay as they are."""
+        """The changes in flight, which must not be modified."""
         tree.changed_here = self.touches
 
     def __len__(self) -> int:
@@ -90,16 +90,15 @@ class ChangeLog:
 
     @property
     def fill(self) -> Fill:
-        """How full it is."""
+        """How full the log is."""
         return Fill(self._count, self._bytes)
 
     def touches(self, inode: int) -> bool:
-        """Whether there is a change of the inode."""
+        """Whether the log has a change of the inode."""
         return inode in self.trails
 
     def may_have_taken(self, inode: int, directory: int, name: bytes) -> bool:
-        """Whether a change may have taken this name from the inode, by removing, moving or
-        replacing it."""
+        """Whether a logged change may have removed, moved or replaced this name of the inode."""
         trail = self.trails.of(inode)
         if trail.count > len(trail.own):
             return True  # another inode has replaced it somewhere
@@ -107,32 +106,32 @@ class ChangeLog:
         return any(place_freed_by(request) == (directory, name) for request in requests)
 
     def stores(self, inode: int) -> bool:
-        """Whether bytes of the file are only here."""
+        """Whether the file has unsent data."""
         return bool(self.trails.of(inode).stores)
 
     def stored(self) -> list[int]:
-        """All files of which bytes are only here."""
+        """All files with unsent data."""
         return self.trails.stored()
 
     def all(self, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
-        """The changes behind a number, with their numbers. Nothing may be written meanwhile."""
+        """Yield the changes after a number, with their numbers. Do not write while iterating."""
         for key, packed in self._kv.scan(records.LOGGED, keys.numbered(records.LOGGED, after)):
             yield keys.last_number(key), decoded(LoggedChange, packed)
 
     def behind(self, first: int, count: int) -> list[LoggedChange]:
-        """At most so many changes, behind the first ones."""
+        """At most ``count`` changes, skipping ``first`` changes."""
         found = islice(self._kv.scan(records.LOGGED), first, first + count)
         return [decoded(LoggedChange, packed) for _, packed in found]
 
     def base(self, inode: int) -> Base | None:
-        """The inode as the servers had it; None: it was not changed here, or was created here."""
+        """The base of an inode; None if it has no local change or was created locally."""
         packed = self._kv.get(keys.numbered(records.BASE, inode))
         return None if packed is None else decoded(Base, packed)
 
     def is_based_on(self, number: int, version: int) -> bool:
-        """Whether the bytes of a file at the servers' data version are the common ancestor of what
-        this machine has, and of what others may have written: the file is still here, or another
-        one has its name (so editors save files), or it is a reference that Git has packed."""
+        """Whether a remote data version of a file is the common ancestor of the local and any
+        remote changes. It is if the file still exists locally, another file has taken its name (as
+        when an editor saves), or it is a reference that Git has packed."""
         base = self.base(number)
         if base is None or base.attributes.data_version != version:
             return False
@@ -146,15 +145,15 @@ class ChangeLog:
     # --- making changes
 
     def next_inode(self) -> int:
-        """A number for an inode that is created here."""
+        """Allocate a number for a locally created inode."""
         number = self._settings.next_inode
         self._settings = replace(self._settings, next_inode=number + 1)
         self._kv.put(records.SETTINGS, pack(self._settings))
         return number
 
     def check_space(self, request: Change[Any] | None = None) -> None:
-        """NO_SPACE if the log is full, before anything is changed. None: for the bytes of a file,
-        which an application could write already."""
+        """Raise NO_SPACE if the log is full; call this before changing anything. A ``request`` of
+        None stands for file data that an application has already written."""
         fill = self.fill
         parts = OFFLINE_REMOVALS_PARTS
         if request is None or isinstance(request, Unlink | RemoveDirectory):
@@ -165,12 +164,12 @@ class ChangeLog:
         if fill.percent >= 100:
             raise TideError(
                 Code.NO_SPACE,
-                f"the log has {fill.changes:,} changes that no server knows, and takes no more"
-                " before the servers have them",
+                f"the offline log is full ({fill.changes:,} changes): reconnect to the servers to"
+                " reintegrate it",
             )
 
     def keep_bases(self, inodes: Iterable[int]) -> None:
-        """These inodes are about to be changed here."""
+        """Record the bases of inodes that are about to be changed."""
         for number in inodes:
             key = keys.numbered(records.BASE, number)
             if self._kv.get(key) is not None or not self._is_on_servers(number):
@@ -182,7 +181,8 @@ class ChangeLog:
                 self._kv.put(key, pack(Base(inode.attributes(), *place, xattrs)))
 
     def _is_on_servers(self, number: int) -> bool:
-        """Whether the servers know an inode. One that was created here keeps its number."""
+        """Whether an inode exists on the servers. A locally created inode keeps its local
+        number."""
         packed = self._kv.get(keys.numbered(records.SERVER_NUMBER, number))
         if packed is None:
             return number < records.FIRST_LOCAL_INODE
@@ -199,9 +199,9 @@ class ChangeLog:
         is_unclear: bool = False,
         is_sent: bool = False,
     ) -> None:
-        """Add a change that was just made here. ``is_unclear``: see ``LoggedChange``. ``is_sent``:
-        it is in a batch that was sent. Such changes stay as they are, for what undoes them here
-        must be done there, too."""
+        """Add a change that was just applied locally. ``is_unclear``: see ``LoggedChange``.
+        ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
+        later change that undoes it must reach the servers too."""
         fields = list(as_sent(request))
         change = LoggedChange(
             request.METHOD, fields, time_ns, made, target, displaced, is_unclear=is_unclear
@@ -217,7 +217,7 @@ class ChangeLog:
             if inode not in self.trails:
                 self._kv.delete(keys.numbered(records.BASE, inode))
 
-    # --- as the Log of `optimise.py`
+    # --- the Log protocol of `optimise.py`
 
     def change(self, number: int) -> LoggedChange:
         """The change with this number."""
@@ -234,11 +234,11 @@ class ChangeLog:
         return self._kv.get(keys.numbered(records.LOGGED, number)) is not None
 
     def is_last(self, number: int) -> bool:
-        """Whether no other was added after it."""
+        """Whether no change was added after this one."""
         return number == self._settings.next_change - 1
 
     def append(self, change: LoggedChange) -> None:
-        """Add a change at the end, as it is."""
+        """Append a change without optimising it."""
         if not self._count:
             self._forget_renamed()
         number = self._settings.next_change
@@ -247,17 +247,17 @@ class ChangeLog:
         self._write(number, change)
 
     def put(self, number: int, change: LoggedChange) -> None:
-        """Put a change in the place of another one."""
+        """Store a change under a number, replacing any existing change."""
         if self._has(number):
             self.remove(number)
         self._write(number, change)
 
     def remove(self, number: int) -> None:
-        """Forget a change."""
+        """Remove a change."""
         self._removed(number, self.change(number))
 
     def inode(self, number: int) -> Inode | None:
-        """An inode as it is here."""
+        """The local state of an inode."""
         return self._tree.inode(number)
 
     def _write(self, number: int, change: LoggedChange) -> None:
@@ -270,7 +270,7 @@ class ChangeLog:
         self._bytes += _size(change)
 
     def _removed(self, number: int, change: LoggedChange) -> set[int]:
-        """Delete a change; the inodes that it concerned."""
+        """Delete a change. Return the inodes that it affected."""
         self._kv.delete(keys.numbered(records.LOGGED, number))
         self._handed_out.discard(number)
         self._count -= 1
@@ -281,38 +281,38 @@ class ChangeLog:
 
     @property
     def sending(self) -> Sending | None:
-        """The batch that was sent, and whose outcome is not known."""
+        """The batch that is in doubt, if any."""
         packed = self._kv.get(records.SENDING)
         return None if packed is None else decoded(Sending, packed)
 
     def send(self, sending: Sending) -> None:
-        """A batch is about to be sent: its changes stay as they are."""
+        """Record a batch that is about to be sent, and freeze its changes."""
         self._kv.put(records.SENDING, pack(sending))
         self.hand_out(sending.changes)
 
     def sent(self) -> None:
-        """Its outcome is known. What is still in the log may be changed again."""
+        """Record that the outcome of the batch is known, and unfreeze the remaining changes."""
         self._kv.delete(records.SENDING)
         self._handed_out.clear()
 
     @property
     def sender(self) -> int:
-        """The session in which changes were sent last; 0: it was closed in good order."""
+        """The session in which changes were last sent; 0: it was closed cleanly."""
         return self._settings.sender
 
     def sends_in(self, session: int) -> None:
-        """Changes are sent in this session from now on; 0: in none."""
+        """Record the session in which changes are sent; 0: none."""
         if session != self._settings.sender:
             self._settings = replace(self._settings, sender=session)
             self._kv.put(records.SETTINGS, pack(self._settings))
 
     def hand_out(self, numbers: Iterable[int]) -> None:
-        """These changes are being sent, and stay as they are until they are ``done``."""
+        """Freeze changes that are being sent, until they are ``done``."""
         self._handed_out.update(numbers)
 
     def done(self, number: int, change: LoggedChange) -> dict[int, Base | None]:
-        """The servers have a change, or it was put on the list of conflicts. The inodes of which
-        there is no other, as the servers have them."""
+        """Remove a change that was applied or recorded as a conflict. Return the bases of the
+        inodes that have no further changes."""
         settled = {}
         for inode in self._removed(number, change):
             if inode not in self.trails:
@@ -321,8 +321,8 @@ class ChangeLog:
         return settled
 
     def spare(self, number: int) -> dict[int, Base | None]:
-        """A change will replace nothing: what it has replaced here stays on the servers. The same
-        as from ``done``."""
+        """Make a change replace nothing, so that the inode it displaced locally stays on the
+        servers. Return the same as ``done``."""
         change = self.change(number)
         inode = change.displaced
         self.put(number, replace(change, displaced=0))
@@ -338,8 +338,8 @@ class ChangeLog:
         place: tuple[int, bytes] | None = None,
         xattrs: dict[bytes, bytes] | None = None,
     ) -> None:
-        """The servers have an inode like this, by changes of this machine. ``place``: its directory
-        and name, if they were changed; ``xattrs``: the same."""
+        """Update the base of an inode after local changes were applied remotely. ``place``
+        (directory and name) and ``xattrs`` are given if they changed."""
         inode = attributes.inode
         base = self.base(inode) or Base(attributes, *(self._tree.place(inode) or (0, b"")))
         parent, name = place or (base.parent, base.name)
@@ -351,8 +351,8 @@ class ChangeLog:
         self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
-        """The servers have a directory like this after this machine has changed ``own`` names in
-        it. False: others have changed some, too, or it is not known how it was."""
+        """Update the base of a directory after this mount changed ``own`` of its entries. Return
+        False if other clients changed entries too, or if there is no base."""
         base = self.base(directory)
         if base is None or now.data_version != base.attributes.data_version + own:
             return False
@@ -360,37 +360,37 @@ class ChangeLog:
         return True
 
     def may_be_sent(self, inode: int, at: int, count: int) -> None:
-        """The servers may have got so many bytes that this machine has appended to a file, at this
-        position. Others may append to it before that is known."""
+        """Record that an append of ``count`` bytes at offset ``at`` is in doubt. Other clients may
+        append before the outcome is known."""
         base = self.base(inode)
         if base is not None and count > 0:
             new = replace(base, sent_at=at, sent_bytes=count)
             self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def was_sent(self, inode: int, version: int) -> None:
-        """The servers have the bytes that a file has here at this data version."""
+        """Record that the servers have the contents of this local data version."""
         base = self.base(inode)
         if base is not None:
             new = replace(base, sent_version=version)
             self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def was_created(self, inode: int) -> None:
-        """A batch has created an inode, perhaps without its bytes."""
+        """Record that a batch has created an inode, possibly without its data."""
         base = self.base(inode)
         if base is not None and self.stores(inode) and not base.attributes.size:
             new = replace(base, is_placeholder=True)
             self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
     def sends_as(self, file: NewFile) -> None:
-        """The first change is about to give its name to this file."""
+        """Record that the first change is about to give its name to this remote file."""
         number, change = next(self.all())
         self.put(number, replace(change, is_unclear=True, sent_as=file))
 
-    # --- names that the servers have for those of this machine
+    # --- remote names of local entries
 
     def renamed(self, directory: int, name: bytes, there: bytes) -> None:
-        """A name of this machine is another one on the servers, because others have used it. Later
-        changes in the log mean that one."""
+        """Record that a local name maps to another remote name, because another client has used it.
+        Later changes in the log apply to the remote name."""
         key = keys.named(records.RENAMED, directory, name)
         if name == there:
             self._kv.delete(key)
@@ -398,21 +398,22 @@ class ChangeLog:
             self._kv.put(key, there)
 
     def name_there(self, directory: int, name: bytes) -> bytes:
-        """The servers' name for a name of this machine."""
+        """The remote name of a local entry."""
         return self._kv.get(keys.named(records.RENAMED, directory, name)) or name
 
     def is_renamed(self, request: Change[Any]) -> bool:
-        """Whether the servers have a name in a change under another one."""
+        """Whether a name in the request maps to a different remote name."""
         places = [("parent", "name"), ("new_parent", "new_name")]
         named = [(getattr(request, one, 0), getattr(request, other, b"")) for one, other in places]
         return any(self.name_there(*place) != place[1] for place in named if place[0])
 
     def _forget_renamed(self) -> None:
-        """The log was empty: since then this machine uses the servers' names."""
+        """Drop the name mappings. The mount has used the remote names since the log became
+        empty."""
         for key, _ in list(self._kv.scan(records.RENAMED)):
             self._kv.delete(key)
 
 
 def _size(change: LoggedChange) -> int:
-    """About what a change takes in memory."""
+    """The approximate size of a change in memory."""
     return 200 + sum(len(field) for field in change.fields if isinstance(field, bytes))

@@ -1,8 +1,7 @@
-"""The list of conflicts: offline changes that could not be applied as they were made.
+"""The conflict list: offline changes that could not be applied as they were made. Pure.
 
-Nothing is lost by a conflict. The servers' version stays where it is, and this machine's is beside
-it under a telling name, or described here. An entry stays in the list until a person resolves it.
-Pure.
+A conflict loses no data. The remote version stays in place, and the local version is stored beside
+it under a descriptive name, or described in the list. An entry remains until the user resolves it.
 """
 
 import re
@@ -22,7 +21,7 @@ from .tree import decoded
 
 
 class Kind(StrEnum):
-    """What was done here, and what others did meanwhile."""
+    """The local operation, and the concurrent remote operation."""
 
     UPDATE_UPDATE = "update/update"
     UPDATE_REMOVE = "update/remove"
@@ -37,9 +36,9 @@ LOST = "a file that was lost when this machine stopped"
 
 
 class Place(msgspec.Struct, array_like=True, frozen=True):
-    """A name in a directory, by the servers' number of the directory. If the servers have refused
-    to create the parent, ``directory`` is the nearest ancestor that exists, and ``name`` is a
-    relative path."""
+    """A directory entry, with the remote inode number of the directory. If the servers have refused
+    to create the parent, ``directory`` is the nearest existing ancestor and ``name`` is a relative
+    path."""
 
     directory: int
     name: bytes
@@ -57,8 +56,8 @@ class Action(StrEnum):
 
 class Redo(msgspec.Struct, array_like=True, frozen=True):
     """A refused change. ``mode``, ``uid`` and ``gid``: of a new inode. ``link``: the target of a
-    symbolic link. ``to``: the new name of a rename, and ``replaces``: what had that name.
-    ``mtime_ns``: of written bytes; None: it is not recorded."""
+    symbolic link. ``to``: the destination of a rename. ``replaces``: the inode that the rename
+    replaces. ``mtime_ns``: the mtime of written data; None: not recorded."""
 
     action: str
     mode: int = 0
@@ -71,12 +70,13 @@ class Redo(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Conflict(msgspec.Struct, array_like=True, frozen=True):
-    """One conflict. ``path``: the file or directory, as this machine knew it. ``ours``: where this
-    machine's version is; without a slash at its beginning it is in the directory of the cache,
-    because the servers did not take it; empty: there is none. ``detail``: a sentence for people.
+    """One conflict. ``path``: the local path of the file or directory. ``ours``: the path of the
+    local version; empty if there is none; relative to the cache directory (no leading slash) if the
+    servers refused it. ``detail``: a description for the user.
 
-    Paths in the mount are for display, and become outdated. Places and versions identify the files,
-    with the servers' inode numbers. Records of release 0.2, and those of damage, have only paths.
+    Paths in the mount are for display, and can become stale. Directory entries and versions
+    identify the files, by remote inode numbers. Records of release 0.2 and records of damage have
+    only paths.
     """
 
     kind: str
@@ -84,35 +84,34 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     ours: str
     detail: str
     time_ns: int
-    """When the change was made here."""
+    """When the local change was made."""
     base: str = ""
-    """Where the common ancestor of both versions is, in the directory of the cache; empty: it was
-    not kept."""
+    """The path of the common ancestor in the cache directory; empty if it was not stored."""
     unused: str = ""
     """Some existing journals have a string in this position."""
     place: Place | None = None
     """The name in conflict."""
     their_version: Attributes | None = None
     our_place: Place | None = None
-    """The name of this machine's version on the servers. Equal to ``place`` if others have removed
-    their version."""
+    """The remote entry that holds the local version. Equal to ``place`` if the remote version was
+    removed."""
     our_version: Attributes | None = None
     companions: list[bytes] = []
     """The suffixes of the files that form a set with each version, such as ``-wal``."""
     redo: Redo | None = None
     is_pending: bool = False
-    """Later changes in the log may still change this machine's version."""
+    """Later changes in the log may still modify the local version."""
     is_moved: bool = False
-    """A later change in the log has renamed or removed this machine's version."""
+    """A later change in the log has renamed or removed the local version."""
     their_digest: int = 0
     our_digest: int = 0
-    """The versions of the companions, or of everything in a directory; 0: not recorded."""
+    """Digests of the versions of the companions, or of a directory's contents; 0: not recorded."""
     has_own_work: bool = False
-    """``their_version`` is another file that was written on this machine, and moved by others."""
+    """``their_version`` is another locally written file, which another client has moved."""
 
     @property
     def kept(self) -> str:
-        """The file in the cache directory that has this machine's version; empty: there is none."""
+        """The file in the cache directory that holds the local version; empty if there is none."""
         return "" if self.our_place or self.ours.startswith("/") else self.ours
 
 
@@ -146,8 +145,8 @@ class Conflicts:
         return None if packed is None else decoded(Conflict, packed)
 
     def add(self, conflict: Conflict, also: Iterable[str] = ()) -> int:
-        """Put a conflict on the list; its number. ``also``: files in the directory of the cache
-        that it tells of, beside ``ours``."""
+        """Add a conflict and return its number. ``also``: files in the cache directory that it
+        reports in addition to ``ours``."""
         for path in {conflict.kept, *also} - {""}:
             self._kv.put(records.TOLD + path.encode(), b"")
         number = self._superseded(conflict)
@@ -158,9 +157,9 @@ class Conflicts:
         return number
 
     def _superseded(self, new: Conflict) -> int:
-        """The conflict that a new one replaces; 0: none. That is the same conflict, if a change was
-        applied twice; or the refusal that the kept bytes belong to; or an earlier save of the same
-        file, which the next save has turned into a backup."""
+        """The conflict that a new one replaces; 0: none. It is the same conflict (a change was
+        applied twice), the refusal to which the quarantined data belongs, or an earlier save of the
+        same file that the next save has turned into a backup."""
         wanted = [_identity(new)]
         if new.kept and new.kind == Kind.REFUSED:
             wanted.append(_identity(replace(new, ours="")))
@@ -169,7 +168,7 @@ class Conflicts:
         return next((number for key in wanted for number in self._index.get(key, ())), 0)
 
     def has_version(self, path: str) -> bool:
-        """Whether a conflict of this path has a version of this machine."""
+        """Whether a conflict on this path has a local version."""
         return ("version", path) in self._index
 
     def put(self, number: int, conflict: Conflict) -> None:
@@ -179,7 +178,7 @@ class Conflicts:
         self._enter(number, conflict)
 
     def resolved(self, number: int) -> bool:
-        """Take a conflict off the list; whether it was there."""
+        """Remove a conflict. Return whether it existed."""
         conflict = self.get(number)
         if conflict is None:
             return False
@@ -205,23 +204,24 @@ class Conflicts:
     # --- later changes in the log
 
     def moved(self, copy: Place, to: Place | None, path: str) -> None:
-        """This machine's version has another name and path; None and empty: it was removed."""
+        """Record the new entry and path of a local version; None and empty: it was removed."""
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, ours=path, our_place=to, is_moved=True))
 
     def replaced(self, copy: Place, version: Attributes) -> None:
-        """A change of this machine has given the name of its version to this inode."""
+        """Record that a local change has replaced the conflict copy with this inode."""
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, our_version=version, is_pending=True))
 
     def accepted(self, path: str, place: Place) -> None:
-        """The refused creation of a file has succeeded. A record with kept bytes stays."""
+        """Resolve a refused file creation that has since succeeded, unless it has quarantined
+        data."""
         for number, conflict in self._find("same", Kind.REFUSED, path, place, ""):
             if conflict.redo is not None and conflict.redo.action == Action.WRITE:
                 self.resolved(number)
 
     def sent(self, version: Attributes) -> None:
-        """The servers have all logged changes of an inode, which have led to this version."""
+        """Record the version that results from applying all logged changes of an inode."""
         for number, conflict in self._find("inode", version.inode):
             self.put(number, replace(conflict, our_version=version))
 
@@ -232,12 +232,12 @@ class Conflicts:
     # --- files in the cache directory
 
     def told(self) -> list[str]:
-        """The files that are kept for people, as far as conflicts have told of them."""
+        """The quarantined files that conflicts have reported."""
         return [key[len(records.TOLD) :].decode() for key, _ in self._kv.scan(records.TOLD)]
 
     def correct(self, told: Iterable[str], exists: Callable[[str], bool]) -> None:
-        """The machine has stopped. These files, which conflicts have ``told`` of, may not have been
-        on stable storage."""
+        """After a machine crash, mark the reported files (``told``) that did not reach stable
+        storage as lost."""
         for path in told:
             if exists(path):
                 continue
@@ -249,12 +249,12 @@ class Conflicts:
                     self.put(number, left)
 
     def untold(self, paths: Iterable[str]) -> list[str]:
-        """Those of all files that are kept for people of which no conflict has ever told: the
-        process or the machine stopped just then."""
+        """The quarantined files that no conflict has reported, because the process or the machine
+        crashed in between."""
         there = {records.TOLD + path.encode(): path for path in paths}
         for key, _ in list(self._kv.scan(records.TOLD)):
             if there.pop(key, None) is None:
-                self._kv.delete(key)  # a person has removed the file
+                self._kv.delete(key)  # the user has removed the file
         return sorted(there.values())
 
 

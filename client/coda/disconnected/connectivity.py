@@ -1,51 +1,51 @@
-"""Connectivity: when this machine works with its servers, and when by itself. Pure.
+"""Decides whether a mount works online or offline. Pure.
 
-| state | reads | changes | leaves it |
+| state | reads | changes | ends |
 |---|---|---|---|
-| connected | servers | servers | after SILENT_MS without an answer; when answers are slow |
-| weakly connected | this machine, then servers | here, sent after AGEING_MS | when they are fast |
-| disconnected | this machine | here | when servers have answered steadily |
-| reintegrating | this machine, then servers | here, sent at once | when everything is sent |
+| connected | remote | remote | after SILENT_MS without a reply, or when replies are slow |
+| weakly connected | local, then remote | local, sent after AGEING_MS | when replies are fast |
+| disconnected | local | local | when the servers reply steadily |
+| reintegrating | local, then remote | local, sent at once | when the log is empty |
 
-A person can order the second and third state (``Order``), which then stays until the order is taken
-back, also across a remount. In each state but the first one this machine answers requests itself
+The user can force the second or third state (``Order``). A forced state lasts until the user
+cancels it, even across a remount. In every state but the first, the mount serves requests locally
 (`emulator.py`).
 
-A link in between does not flap:
+Two rules prevent flapping on a marginal link:
 
-- Round trips are smoothed as in TCP (RFC 6298), and a lost answer counts as a slow one. To become
-  weakly connected takes more than to stay so, and it lasts as long as answers are lost.
-- The servers are back when they have answered for STEADY_MS, without two gaps in a row. Each time
-  that the link goes again soon, this time doubles, up to STEADY_MAX_MS (as in RFC 2439 for routes
-  that flap).
+- Round-trip times are smoothed as in TCP (RFC 6298), and a lost reply counts as a slow one. The
+  weakly connected state has hysteresis, and lasts as long as replies are being lost.
+- The servers count as reachable after they have replied for STEADY_MS without two consecutive
+  misses. Each time the link fails again soon, this period doubles, up to STEADY_MAX_MS (like route
+  flap damping, RFC 2439).
 
-All times are those of a clock that stops while the machine is suspended.
+All times come from a clock that stops while the machine is suspended.
 """
 
 from enum import Enum
 
 SILENT_MS = 4_000
-"""Without any answer for so long, there is no server."""
+"""After this time without a reply, the mount is disconnected."""
 SILENT_WEAK_MS = 10_000
-"""The same for a weak connection, on which few requests wait for an answer."""
+"""SILENT_MS for a weak connection, on which few requests wait for a reply."""
 STEADY_MS = 1_000
-"""A server must have answered for so long before the changes are sent."""
+"""A server must have replied for this long before changes are sent."""
 STEADY_MAX_MS = 30_000
 CALM_MS = 60_000
-"""A link that has lasted for so long counts as a good one again."""
+"""After this uptime a link counts as stable again."""
 AGEING_MS = 30_000
-"""Weakly connected, a change waits for so long: most files are changed again soon, or deleted."""
+"""The delay of a change on a weak connection: most files are soon changed again or deleted."""
 SLOW_MS = 400
-"""A smoothed round trip above it makes the connection weak."""
+"""A smoothed round-trip time above this makes the connection weak."""
 FAST_MS = 150
-"""One below it makes it strong again."""
+"""A smoothed round-trip time below this makes the connection strong again."""
 GAIN = 1 / 8
-"""The weight of a new round trip in the smoothed one."""
+"""The weight of a new sample in the smoothed round-trip time."""
 NS_PER_MS = 1_000_000
 
 
 class State(Enum):
-    """The state of a mount. The values are shown to people, and in JSON."""
+    """The state of a mount. The values appear in text and JSON output."""
 
     CONNECTED = "connected"
     WEAK = "weakly connected"
@@ -54,12 +54,12 @@ class State(Enum):
 
     @property
     def emulates(self) -> bool:
-        """Whether this machine answers requests itself."""
+        """Whether the mount serves requests locally."""
         return self is not State.CONNECTED
 
 
 class Order(Enum):
-    """What a person has asked for."""
+    """The state that the user has forced, if any."""
 
     NONE = "by itself"
     DISCONNECT = "disconnected"
@@ -67,7 +67,7 @@ class Order(Enum):
 
 
 class Connectivity:
-    """The state, and what it follows from. All times are of the monotonic clock."""
+    """The state and the measurements that determine it. All times are monotonic."""
 
     def __init__(self, now_ns: int, state: State = State.CONNECTED) -> None:
         self.state = state
@@ -79,17 +79,17 @@ class Connectivity:
         """Smoothed; 0: none was measured."""
         self._heard_ns = now_ns
         self.is_missing = state is State.DISCONNECTED
-        """Whether the last question got no answer."""
+        """Whether the last probe got no reply."""
         self._missed_ns = now_ns - STEADY_MAX_MS * NS_PER_MS
         self._steady_since_ns: int | None = None if state.emulates else now_ns
         self._steady_ms = STEADY_MS
         self._back_ns = now_ns - CALM_MS * NS_PER_MS
-        """When the state was disconnected last."""
+        """When the disconnected state last ended."""
 
-    # --- what happens
+    # --- events
 
     def answered(self, now_ns: int, round_trip_ms: float) -> None:
-        """A server has answered."""
+        """Record a reply from a server."""
         self._heard_ns, self.is_missing = now_ns, False
         if self._steady_since_ns is None:
             self._steady_since_ns = now_ns
@@ -97,7 +97,7 @@ class Connectivity:
         self.round_trip_ms = before + GAIN * (round_trip_ms - before)
 
     def missed(self, now_ns: int, waited_ms: float) -> None:
-        """An answer did not come within this time."""
+        """Record that no reply arrived within ``waited_ms``."""
         if self.state is State.DISCONNECTED:
             if self.is_missing:
                 self._steady_since_ns = None
@@ -108,16 +108,16 @@ class Connectivity:
         self.round_trip_ms = before + GAIN * (max(waited_ms, before) - before)
 
     def lost(self) -> None:
-        """The connection broke. Another server may answer soon."""
+        """Record a broken connection. Another server may reply soon."""
         self.is_missing = True
         if self.state is State.DISCONNECTED:
             self._steady_since_ns = None
 
-    # --- what follows
+    # --- transitions
 
     def next_state(self, now_ns: int, *, unsent: bool) -> State:
-        """The state from now on. ``unsent``: there are changes that no server knows. The caller
-        does what the change of state needs, then calls ``enter``."""
+        """Compute the next state. ``unsent``: there are unsent changes. The caller performs the
+        transition, then calls ``enter``."""
         if self.order is Order.DISCONNECT or self._is_silent(now_ns):
             return State.DISCONNECTED
         if self.state is State.DISCONNECTED and not self._is_steady(now_ns):
@@ -129,14 +129,14 @@ class Connectivity:
         return State.REINTEGRATING
 
     def enter(self, state: State, now_ns: int) -> None:
-        """This is the state now."""
+        """Switch to a state."""
         if state is self.state:
             return
         if state is State.DISCONNECTED and self._is_silent(now_ns):
             is_calm = now_ns - self._back_ns >= CALM_MS * NS_PER_MS
             self._steady_ms = STEADY_MS if is_calm else min(2 * self._steady_ms, STEADY_MAX_MS)
             self._steady_since_ns = None
-            self.round_trip_ms = 0.0  # the next link may be another one
+            self.round_trip_ms = 0.0  # the next link may be a different one
         elif self.state is State.DISCONNECTED:
             self._back_ns = now_ns
         self.state, self.since_ns = state, now_ns

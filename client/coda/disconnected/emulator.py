@@ -1,12 +1,12 @@
-"""Emulation: this machine answers requests in place of the metaservers.
+"""Serves requests locally in place of the metaservers.
 
-Kistler and Satyanarayanan (1992, section 4.4) call the time without servers by this name. A request
-is carried out by the state machine of the metaservers, on the part of the tree that is known here
-(`tree.py`). A change is in the log, and in the journal below it, before it is answered. What is not
-known here is NOT_CACHED.
+Kistler and Satyanarayanan (1992, section 4.4) call this *emulation*. The state machine of the
+metaservers executes each request on the cached part of the tree (`tree.py`). A change is written to
+the offline log and its journal before the reply. A request for anything uncached fails with
+NOT_CACHED.
 
-The bytes of files are in containers (`client/wholefile/`). The journal only says which ones no
-server has.
+File data is in containers (`client/wholefile/`). The journal only records which containers are
+unsent.
 """
 
 from __future__ import annotations
@@ -86,16 +86,16 @@ class Storage(KeyValue, Protocol):
     """The journal (`journal.py`)."""
 
     def reserve(self, *, accepted: bool = False) -> None:
-        """NO_SPACE if the disk may have no room for one more change. ``accepted``: it belongs to
-        what was allowed before, or makes room."""
+        """Raise NO_SPACE if the disk may lack space for one more change. ``accepted``: the change
+        completes an accepted operation, or frees space."""
         ...
 
     def commit(self) -> None:
-        """All writes up to now survive the end of this process."""
+        """Make all writes so far survive a process crash."""
         ...
 
     async def sync(self) -> None:
-        """They survive the end of the machine, too."""
+        """Make all writes so far survive a machine crash."""
         ...
 
 
@@ -125,8 +125,8 @@ class Emulator:
         }
 
     def answer(self, request: Request[Any], *, is_unclear: bool = False) -> Message:
-        """The reply to a request; NOT_CACHED, and all errors that the metaservers give.
-        ``is_unclear``: the metaservers were asked, and may have carried it out."""
+        """Execute a request; raises NOT_CACHED or any error of the metaservers. ``is_unclear``: the
+        request was sent to the metaservers and is in doubt."""
         other = self._others.get(type(request))
         if other is not None:
             return _leased(other(request))
@@ -180,8 +180,8 @@ class Emulator:
             message, _ = READS[type(request)](self._state, request)
         except TideError as error:
             if isinstance(request, Lookup) and request.name == b"..":
-                return Entry(attributes, attributes)  # at the top of what is known
-            if error.code is Code.STALE_HANDLE:  # a name is known, but not its inode
+                return Entry(attributes, attributes)  # the top of the cached tree
+            if error.code is Code.STALE_HANDLE:  # the entry is cached, but not its inode
                 raise _not_cached(error.detail) from None
             raise
         if isinstance(request, ReadLink) and not getattr(message, "target", b""):
@@ -192,12 +192,14 @@ class Emulator:
 
     def _change(self, request: Change[Any], *, is_unclear: bool) -> Message:
         if isinstance(request, Restore):
-            raise TideError(Code.CROSS_DEVICE, "the offline log has no restorations: mv(1) copies")
+            raise TideError(
+                Code.CROSS_DEVICE, "restoring is not supported offline: mv(1) copies instead"
+            )
         self.log.check_space(request)
         self._storage.reserve(accepted=isinstance(request, Unlink | RemoveDirectory))
         is_cut = isinstance(request, SetAttributes) and request.size is not None
         if is_cut or isinstance(request, Publish | Commit | Punch):
-            raise _not_cached("bytes are kept in containers")  # see ``store``
+            raise _not_cached("file data is stored in containers")  # see ``store``
         self._volumes.check(request)
         reply = self._carry_out(request, is_unclear=is_unclear)
         if isinstance(request, CreateUnnamed) and isinstance(reply, Node):
@@ -214,8 +216,9 @@ class Emulator:
         time_ns: int = 0,
         number: int = 0,
     ) -> Message:
-        """``is_unclear`` and ``is_sent``: see ``ChangeLog.add``. ``time_ns`` and ``number``: the
-        time of the change, and the number of a new inode, if they are given."""
+        """Apply and log a change. ``is_unclear`` and ``is_sent``: see ``ChangeLog.add``.
+        ``time_ns`` and ``number``, if given: the time of the change and the number of a new
+        inode."""
         target, displaced = self._names_of(request)
         touched = [getattr(request, field, 0) for field in ("inode", "parent", "new_parent")]
         for inode in touched:
@@ -262,15 +265,15 @@ class Emulator:
         return reply
 
     def _is_nameless(self, request: Change[Any]) -> bool:
-        """Whether a change is about an inode without a name, of which no server needs to hear."""
+        """Whether a change affects an unlinked inode, and so need not be sent to the servers."""
         if isinstance(request, CreateUnnamed):
             return True
         inode = self.tree.inode(getattr(request, "inode", 0))
         return inode is not None and not inode.links
 
     def _log_named(self, request: Link, now_ns: int) -> None:
-        """A file that was created without a name has got one. The servers hear of it as of a new
-        file, with all that was done to it before."""
+        """Log the first link of a file that was created unnamed as a file creation, followed by all
+        earlier changes to the file."""
         inode = self._tables.inodes.require(request.inode)
         number = inode.number
         self.log.keep_bases([request.parent])
@@ -307,7 +310,7 @@ class Emulator:
         self._note_places(made, left.inode)
 
     def closed(self, number: int) -> None:
-        """Nobody has the inode open any more: without a name it is gone."""
+        """Delete an unlinked inode after its last close."""
         self._volumes.unnamed.pop(number, None)
         inode = self.tree.inode(number)
         if inode is None or inode.links or self.log.touches(number):
@@ -322,13 +325,13 @@ class Emulator:
         if isinstance(reply, TideError):
             raise reply
         inode = self.tree.inode(made)
-        if inode is not None and inode.xattrs:  # an access list that it has from its directory
+        if inode is not None and inode.xattrs:  # an ACL inherited from the directory
             self.tree.begin_xattrs(made)
         assert isinstance(reply, Message)
         return reply
 
     def _names_of(self, request: Change[Any]) -> tuple[int, int]:
-        """The inode whose name is removed or moved, and the one that loses its name to it."""
+        """The inode whose entry is removed or moved, and the inode that it displaces."""
         if not isinstance(request, Unlink | RemoveDirectory | Rename):
             return 0, 0
         target = self.tree.find(request.parent, request.name)
@@ -351,8 +354,8 @@ class Emulator:
             self.tree.place_is(request.inode, request.parent, request.name)
 
     def fetched(self, there: Attributes) -> Attributes:
-        """The bytes of a file come from the servers, which have these attributes. The file's
-        attributes: what was changed here stays."""
+        """Record the remote attributes of a file whose data was fetched. Return its attributes,
+        with local changes preserved."""
         inode = self.tree.inode(there.inode)
         if inode is None or not self.log.touches(there.inode):
             self.tree.node(there)
@@ -372,10 +375,10 @@ class Emulator:
         is_unclear: bool = False,
         may_be_sent: bool = False,
     ) -> Node:
-        """The bytes of a file are those of its newest container: what a Publish does on the
-        servers. ``base``: the version from which they were made, if that is not the known
-        one. Then others have changed the file before, which must be found out. ``may_be_sent``: an
-        earlier mount was killed, which may have published them."""
+        """Make the newest container the contents of a file, as Publish does on the servers.
+        ``base``: the version from which the container derives, if it differs from the cached
+        version; reintegration must then detect the earlier remote change. ``may_be_sent``: an
+        earlier mount was killed and may have published the data."""
         self.log.check_space()
         self._storage.reserve(accepted=True)
         now_ns = self._clock.wall_ns()
@@ -418,16 +421,18 @@ class Emulator:
             self.log.add(request, now_ns, is_unclear=is_unclear, is_sent=is_sent)
         return Node(inode.attributes(), leased=True)
 
-    # --- what was changed here while there were servers
+    # --- taking over the write-back log
 
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> list[str]:
-        """This machine answers from now on, and has made these changes before. They get into the
-        log as if they were made now. ``sent``: the servers are asked later whether they have
-        carried out this batch. What cannot be kept, in words: that would be a bug.
+        """Move the changes of the write-back log to the offline log when emulation starts, as if
+        they were made now. ``sent``: the batch in doubt, whose outcome is queried later. Return
+        descriptions of the changes that could not be logged, which would be a bug.
 
-        The caller commits. All of them are in one commit, or none."""
+        The caller commits, so that all changes are in one commit.
+        """
         self._agree_with(changes)
-        self.tree.count += sum(bool(change.made_inode) for change in changes)  # by their numbers
+        # they have reserved numbers
+        self.tree.count += sum(bool(change.made_inode) for change in changes)
         numbers, lost = [], []
         for at, change in enumerate(changes):
             end = self.log.end
@@ -435,7 +440,7 @@ class Emulator:
                 self._make_again(change, is_sent=at < sent.changes)
             except TideError as error:
                 lost.append(f"{change}: {error}")
-            # The log needs no change of an inode without a name.
+            # Changes of an unlinked inode are not logged.
             numbers.append(end if self.log.end > end else 0)
         of_batch = numbers[: sent.changes]
         if any(of_batch):
@@ -461,8 +466,8 @@ class Emulator:
         self._carry_out(request, is_sent=is_sent, time_ns=change.time_ns, number=change.made_inode)
 
     def _agree_with(self, changes: Sequence[Record]) -> None:
-        """The changes were made under exclusive promises, so they tell what the servers had before.
-        The tree may know less, or something older."""
+        """Update the tree, which may be incomplete or stale, to the state before the changes. They
+        were made under write leases, so they show that state exactly."""
         seen: set[int] = set()
         made = {change.made_inode for change in changes}
         names: dict[int, dict[bytes, Named | None]] = {}
@@ -507,7 +512,7 @@ class Emulator:
 
 
 def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]]:
-    """The names that a change uses, and what they stood for before."""
+    """The entries that a change uses, with their previous values."""
     request, before = change.request, change.before
     own = None if before is None else Named(before.inode, before.kind)
     match request:
@@ -526,7 +531,7 @@ def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]
 
 
 def _leased(reply: Message) -> Message:
-    """Nobody else can change what only this machine sees."""
+    """Mark a reply as leased: no other client can change the local state."""
     return replace(reply, leased=True) if hasattr(reply, "leased") else reply
 
 

@@ -27,7 +27,7 @@ LEARNED_MAX = 8
 
 
 class FileSet(NamedTuple):
-    """The names of a set. Any of them may be free."""
+    """The names of a file set. Any of them may be unused."""
 
     directory: int
     name: bytes
@@ -35,18 +35,18 @@ class FileSet(NamedTuple):
 
     @property
     def main(self) -> Place:
-        """The place of the main file."""
+        """The directory entry of the main file."""
         return self.directory, self.name
 
     @property
     def companions(self) -> list[Place]:
-        """The places of the companions."""
+        """The directory entries of the companions."""
         names = (self.name + suffix for suffix in self.suffixes)
         return [(self.directory, name) for name in names if len(name) <= NAME_MAX_BYTES]
 
     @property
     def places(self) -> list[Place]:
-        """All places, that of the main file first."""
+        """All directory entries, the main file first."""
         return [self.main, *self.companions]
 
 
@@ -60,13 +60,13 @@ class FileSets:
         self._is_logged = is_logged
 
     def locked(self, inode: int) -> None:
-        """A program has locked a file offline."""
+        """Record that a program has locked a file offline."""
         place = self._tree.place(inode)
         if place is not None and self._learned(place) is None and self._is_file(place):
             self._kv.put(_key(place), pack([]))
 
     def created(self, place: Place, is_locked: Callable[[int], bool]) -> None:
-        """A program has created a file offline."""
+        """Record that a program has created a file offline."""
         for main, suffix in _splits(place):
             learned = self._learned(main)
             if learned is None or suffix in (*SUFFIXES, *learned) or len(learned) >= LEARNED_MAX:
@@ -79,7 +79,7 @@ class FileSets:
         self._kv.put(_key(found.main), pack([one for one in found.suffixes if one not in SUFFIXES]))
 
     def clear(self) -> None:
-        """The offline log is empty, and the mount is connected."""
+        """Drop the learned sets, once the offline log is empty and the mount is connected."""
         for key, _ in list(self._kv.scan(records.FILE_SET)):
             self._kv.delete(key)
 

@@ -1,18 +1,18 @@
-"""The file of a journal: a chain of frames, each valid or not there.
+"""The file format of a journal: a chain of checksummed frames.
 
     first line   TideFS journal 1
-    frames       one behind the other, then zeros
+    frames       consecutive, followed by zeros
 
-| frame    |              |                                                                       |
+| field    | type         | meaning                                                               |
 |----------|--------------|-----------------------------------------------------------------------|
 | magic    | 4 bytes      | ``B6 4A 46 72``                                                       |
 | length   | u32          | of the body                                                           |
-| before   | u64          | the checksum of the frame before it; 0: it is the first one           |
+| before   | u64          | the checksum of the previous frame; 0 in the first frame              |
 | checksum | u64          | of the body, seeded with ``before``                                   |
 | body     | length bytes | msgpack. A map: writes, nil for deleted. An array: a ``Mark``         |
 
-Each frame names the one before it. So what an earlier end of the file has left behind never
-continues a later one.
+Each frame contains the checksum of its predecessor, so stale frames from an earlier end of the file
+never extend the chain.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,15 +29,15 @@ START = len(FIRST_LINE)
 MAGIC = b"\xb6JFr"
 HEAD = Struct("<4sIQQ")
 ALLOCATED_BYTES = 4 * MIB
-"""The file grows by so much at a time."""
+"""The increment by which the file grows."""
 
 Writes = Mapping[bytes, bytes | None]
 """Keys with their new values; None: deleted."""
 
 
 class Mark(NamedTuple):
-    """What is before ``end`` is on stable storage, with all that it refers to. ``boot``: the start
-    of the machine in which the next frames were written."""
+    """A sync marker: everything before ``end``, and all data that it refers to, is on stable
+    storage. ``boot``: the boot ID under which the following frames were written."""
 
     boot: str
     end: int
@@ -57,16 +57,16 @@ class Frame(NamedTuple):
         return self.body[0] & 0xF0 == 0x90
 
     def mark(self) -> Mark:
-        """The mark that it is."""
+        """Decode the body as a mark."""
         return Mark(*unpack(self.body)[: len(Mark._fields)])
 
     def writes(self) -> dict[bytes, bytes | None]:
-        """What it writes; nothing if it is a mark."""
+        """The writes in the frame; empty for a mark."""
         return {} if self.is_mark else unpack(self.body)
 
 
 def frame_at(content: Buffer, at: int) -> Frame | None:
-    """The frame that begins there, if a valid one does."""
+    """The valid frame at offset ``at``, if any."""
     body = at + HEAD.size
     if body > len(content):
         return None
@@ -78,7 +78,7 @@ def frame_at(content: Buffer, at: int) -> Frame | None:
 
 
 def chain(content: Buffer, at: int = START) -> Iterator[Frame]:
-    """The frames from there on, up to the first that is not valid."""
+    """Yield the frames from offset ``at`` up to the first invalid one."""
     last = 0
     while (frame := frame_at(content, at)) is not None and frame.before == last:
         yield frame
@@ -86,7 +86,7 @@ def chain(content: Buffer, at: int = START) -> Iterator[Frame]:
 
 
 def valid_behind(content: bytes, at: int) -> Iterator[Frame]:
-    """All valid frames that begin there or later, whatever is between them."""
+    """Yield all valid frames at or after offset ``at``, skipping damage."""
     while (at := content.find(MAGIC, at)) >= 0:
         frame = frame_at(content, at)
         if frame is not None:
@@ -98,7 +98,7 @@ class FrameFile:
     """A file to which frames are appended."""
 
     def __init__(self, file: File, end: int = 0, last: int = 0) -> None:
-        """``end``: of the last frame, whose checksum is ``last``. 0: the file is empty."""
+        """``end`` and ``last``: the end and checksum of the last frame; 0 for an empty file."""
         self._file = file
         self._last = last
         self._allocated = file.size()
@@ -108,7 +108,7 @@ class FrameFile:
             self.end = self._allocated = START
 
     def reserve(self, count: int) -> None:
-        """Allocate the room for so many bytes; NO_SPACE."""
+        """Preallocate ``count`` bytes, or raise NO_SPACE."""
         missing = self.end + count - self._allocated
         if missing <= 0:
             return
@@ -124,7 +124,8 @@ class FrameFile:
         self._allocated += count
 
     def append(self, content: Writes | Mark) -> None:
-        """Append a frame. After a TideError there is none, and the next one takes its place."""
+        """Append a frame. After a TideError the frame does not exist, and the next overwrites
+        it."""
         body = pack(content)
         found = checksum(body, self._last)
         self.reserve(HEAD.size + len(body))
@@ -137,7 +138,7 @@ class FrameFile:
         await self._file.sync()
 
     def free_space(self) -> None:
-        """Give back what was allocated ahead."""
+        """Release the preallocated space."""
         self._file.truncate(self.end)
         self._allocated = self.end
 

@@ -1,4 +1,4 @@
-"""Git directories in the tree, and their packed references. Pure."""
+"""Finds Git directories in the local tree, and parses their packed references. Pure."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ _PACKED_LINE = re.compile(rb"^([0-9a-f]{40,64}) (refs(?:/[^./\0\s][^/\0\s]*)+)$"
 
 
 def git_directory_of(tree: Tree, directory: int) -> tuple[int, list[bytes]] | None:
-    """The Git directory that contains a directory or is that directory, and the names that lead
-    down from it."""
+    """The Git directory that is or contains ``directory``, and the path components below it."""
     names: list[bytes] = []
     while len(names) < DEPTH_MAX:
         if all(tree.find(directory, name) for name in ENTRIES):
@@ -36,6 +35,5 @@ def git_directory_of(tree: Tree, directory: int) -> tuple[int, list[bytes]] | No
 
 
 def parse_packed(content: bytes) -> dict[Name, bytes]:
-    """The references in ``packed-refs``, each with the contents that a file of its own would
-    have."""
+    """The references in ``packed-refs``, each with the contents of the equivalent loose file."""
     return {tuple(name.split(b"/")): value + b"\n" for value, name in _PACKED_LINE.findall(content)}

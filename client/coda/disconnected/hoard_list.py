@@ -1,4 +1,4 @@
-"""The hoard list, as the journal stores it."""
+"""Reads and writes the hoard list in the journal."""
 
 import os
 from collections.abc import Iterable

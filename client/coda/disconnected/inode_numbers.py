@@ -1,11 +1,11 @@
-"""Inode numbers of this machine and of the servers.
+"""Translates between local and remote inode numbers. Pure.
 
-An inode that is created while no server answers gets a number of this machine's own. When the
-servers have it, they have another number for it. Programs may know the first one (stat(2)), and the
-kernel does. So it stays valid on this machine, and is translated in each message.
+An inode that is created offline gets a local number, and the servers assign another at
+reintegration. The kernel and programs (stat(2)) know the local number, so it stays valid on this
+mount and is translated in each message.
 
-While there are servers, new inodes get numbers that the servers have reserved for this machine. If
-the link goes before the servers hear of them, they get others from the servers, too. Pure.
+A connected mount uses numbers that the servers have reserved for it. If it goes offline before the
+creation is sent, the inode also gets a different remote number.
 """
 
 from collections.abc import Mapping
@@ -42,7 +42,7 @@ class Numbers:
         return bool(self._there)
 
     def add(self, here: int, there: int) -> None:
-        """An inode of this machine has this number on the servers."""
+        """Map a local inode number to a remote one."""
         before = self.there(here)
         if self._here.get(before) == here:
             del self._here[before]
@@ -54,18 +54,18 @@ class Numbers:
         self._note(here, there)
 
     def forget(self, inode: int) -> None:
-        """An inode has one number only, or nobody will ask for it."""
+        """Drop the mapping of an inode that has a single number, or is no longer referenced."""
         self._not_there.discard(inode)
         self._there.pop(inode, None)
         self._kv.delete(keys.numbered(records.SERVER_NUMBER, inode))
 
     def not_there(self, inode: int) -> None:
-        """The servers do not know an inode with a number that they have reserved for it."""
+        """Record that an inode has a reserved number but does not exist on the servers."""
         self._kv.put(keys.numbered(records.SERVER_NUMBER, inode), pack(records.NOT_THERE))
         self._not_there.add(inode)
 
     def is_only_here(self, inode: int) -> bool:
-        """Whether no server knows the inode."""
+        """Whether the inode exists only locally."""
         is_of_servers = inode < records.FIRST_LOCAL_INODE and inode not in self._not_there
         return not is_of_servers and inode not in self._there
 
@@ -77,19 +77,19 @@ class Numbers:
         self._here.setdefault(there, here)
 
     def there(self, inode: int) -> int:
-        """The servers' number of an inode."""
+        """The remote number of an inode."""
         return self._there.get(inode, inode)
 
     def here(self, inode: int) -> int:
-        """This machine's number of an inode."""
+        """The local number of an inode."""
         return self._here.get(inode, inode)
 
     def to_servers(self, message: M) -> M:
-        """A request with the servers' numbers."""
+        """Translate a request to remote numbers."""
         return _renumbered(message, self._there) if self._there else message
 
     def from_servers(self, message: M) -> M:
-        """A reply with this machine's numbers."""
+        """Translate a reply to local numbers."""
         return _renumbered(message, self._here) if self._here else message
 
 
@@ -111,9 +111,9 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
     for field in value.__struct_fields__:
         old: Any = getattr(value, field)
         new: Any
-        if field in _ONE and isinstance(old, int):  # some replies have attributes there
+        if field in _ONE and isinstance(old, int):  # in some replies it holds attributes
             new = numbers.get(old, old)
-        elif field in _MANY and isinstance(old, list):  # ``Space`` has a number of inodes
+        elif field in _MANY and isinstance(old, list):  # in ``Space`` it is a count
             new = [numbers.get(one, one) for one in old]
         elif isinstance(old, Message | list):
             new = _renumbered(old, numbers)

@@ -1,18 +1,18 @@
-"""A key-value store in memory whose writes are in one file on the local disk (`frames.py`).
+"""An in-memory key-value store, persisted in one file on the local disk (`frames.py`).
 
-| what happened             | what is there                                                        |
-|---------------------------|----------------------------------------------------------------------|
-| the process was killed    | everything up to the last ``commit`` that has returned               |
-| the machine stopped       | everything up to the last ``sync``, and the beginning of what came   |
-|                           | next                                                                 |
-| the disk damaged the file | what is before the damage; the whole file is kept in ``aside/`` if   |
-|                           | there are logged changes behind                                      |
+| failure       | what survives                                                               |
+|---------------|-----------------------------------------------------------------------------|
+| process crash | everything up to the last completed ``commit``                              |
+| machine crash | everything up to the last ``sync``, and a prefix of the later writes        |
+| file damage   | everything before the damage; the whole file is quarantined in ``aside/``   |
+|               | if logged changes follow the damage                                         |
 
-The store refers to bytes that are elsewhere (``Contents``). They are on stable storage before the
-writes that refer to them count as synced. After the machine has stopped, writes behind the last
-``Mark`` are only used as long as somebody vouches for such bytes.
+The store refers to external data (``Contents``), which reaches stable storage before the writes
+that refer to it count as synced. After a machine crash, writes after the last ``Mark`` are replayed
+only as long as the caller can verify that data.
 
-When most of the file is outdated, it is written anew in pieces, while commits go to both files.
+When most of the file is obsolete, it is rewritten incrementally, and commits go to both files
+meanwhile.
 """
 
 import logging
@@ -40,19 +40,19 @@ FORMAT = re.compile(rb"TideFS journal (\d+)\n")
 SPACE_BYTES = 512 * KIB
 """More than any single change needs."""
 SPARE_BYTES = 2 * MIB
-"""So much room is left when changes are refused: for the end of what was accepted before, such as
-the records of some thousand files that are being written, and for removals."""
+"""The space that remains when changes are refused. It serves removals and the completion of
+accepted operations, such as the records of a few thousand files that are being written."""
 REWRITTEN_MIN_BYTES = 8 * MIB
-"""A smaller file is not written anew."""
+"""A smaller file is not rewritten."""
 PAIRS_AT_ONCE = 1_000
 SYNC_MS = 5_000
-"""A machine that stops loses the changes of so much time at most, unless they were synced. That is
-the commit interval of ext4, too (Documentation/admin-guide/ext4.rst)."""
+"""A machine crash loses the unsynced changes of at most this interval. ext4 has the same commit
+interval (Documentation/admin-guide/ext4.rst)."""
 
 
 class Damage(NamedTuple):
-    """The end of the file could not be used. ``changes``: how many logged changes are in there;
-    ``kept``: the path of the whole file, if there are any."""
+    """An unusable end of the file. ``changes``: the number of logged changes in it. ``kept``: the
+    path of the quarantined file, if there are any."""
 
     lost_bytes: int
     changes: int = 0
@@ -60,11 +60,11 @@ class Damage(NamedTuple):
 
 
 class Contents(Protocol):
-    """Bytes to which the store refers."""
+    """External data to which the store refers."""
 
     async def sync(self) -> Callable[[], None]:
-        """Put everything on stable storage to which the store refers now. The result is called when
-        the store is there as well: then what was replaced is not needed any more."""
+        """Sync all data to which the store currently refers. The returned function is called once
+        the store is synced too, when superseded data can be deleted."""
         ...
 
 
@@ -72,7 +72,7 @@ class NoContents:
     """The store refers to nothing."""
 
     async def sync(self) -> Callable[[], None]:
-        """Nothing is to be done."""
+        """Do nothing."""
         return _nothing
 
 
@@ -81,11 +81,11 @@ def _nothing() -> None:
 
 
 Vouched = Callable[[Writes, Writes], Awaitable[bool]]
-"""Whether everything is there to which some writes refer, after the second ones."""
+"""Whether all data that some writes refer to exists. The second argument is the earlier writes."""
 
 
 async def always(writes: Writes, before: Writes) -> bool:
-    """There is nothing to look for."""
+    """Accept all writes without verification."""
     return True
 
 
@@ -94,43 +94,43 @@ def _never() -> bool:
 
 
 class Journal:
-    """Implements ``KeyValue``. It is loaded, then it begins; ``open_journal`` does both."""
+    """Implements ``KeyValue``. Call ``load``, then ``begin``; ``open_journal`` does both."""
 
     def __init__(self, disk: Disk, path: str) -> None:
         self.damage: Damage | None = None
         self.recent: dict[bytes, bytes | None] = {}
-        """What was loaded, and may not be on stable storage."""
+        """The loaded writes that may not be on stable storage."""
         self.contents: Contents = NoContents()
         self.make_space: Callable[[], bool] = _never
-        """Called when the disk is full: whether something was deleted that is not needed."""
+        """Called when the disk is full. Returns whether it deleted expendable data."""
         self._disk = disk
         self._path = path
         self._boot = disk.boot_id()
         self.is_same_boot = False
-        """Whether the machine has not stopped since the file was written."""
+        """Whether the machine has not rebooted since the file was written."""
         self.is_settled = True
-        """False: the machine has stopped, and not everything is decided that follows from that. If
-        the process ends meanwhile, the next one must decide."""
+        """False until recovery from a machine crash is complete. If the process exits meanwhile,
+        the next process must recover."""
         self._pairs = MemoryKeyValue()
         self._live_bytes = 0
         self._changed: dict[bytes, bytes | None] = {}
         """What was written since the last commit; None: deleted."""
         self._file: FrameFile | None = None
         self._next: FrameFile | None = None
-        """The new file, while there are two."""
+        """The new file, during a rewrite."""
         self._found: tuple[int, int] | None = None
-        """The end of what was loaded, and the checksum of its last frame, if the file is sound."""
+        """The end offset and checksum of the last loaded frame, if the file is intact."""
         self._is_named = True
         """Whether the name of the file is on stable storage."""
         self._is_sound = True
-        """False: a sync has failed, and nobody knows what is on stable storage."""
+        """False after a failed sync, when the state on stable storage is unknown."""
         self._tried_end = 0
-        """The size of the file when it could not be written anew."""
+        """The size of the file at the last failed rewrite."""
         self._synced_end = 0
         self._syncing = trio.Lock()
         self._rewriting = trio.Lock()
         self._begun = self._done = 0
-        """The numbers of the last sync that has begun, and that has succeeded."""
+        """The numbers of the last sync that started, and of the last that succeeded."""
 
     # --- KeyValue
 
@@ -159,8 +159,8 @@ class Journal:
     # --- the file
 
     def reserve(self, *, accepted: bool = False) -> None:
-        """NO_SPACE if the disk may have no room for one more change. ``accepted``: it belongs to
-        what was allowed before, or makes room."""
+        """Raise NO_SPACE if the disk may lack space for one more change. ``accepted``: the change
+        completes an accepted operation, or frees space."""
         self.commit()
         assert self._file is not None, "it has begun"
         count = SPACE_BYTES if accepted else SPACE_BYTES + SPARE_BYTES
@@ -177,8 +177,8 @@ class Journal:
                 return
 
     def commit(self) -> None:
-        """All writes up to now survive the end of this process. NO_SPACE only without ``reserve``:
-        then the next commit has them, too."""
+        """Make all writes so far survive a process crash. Raises NO_SPACE only without a prior
+        ``reserve``; the next commit then includes the writes."""
         if not self._changed or self._file is None:
             return
         self._with_space(partial(self._file.append, self._changed))
@@ -186,18 +186,18 @@ class Journal:
             try:
                 self._next.append(self._changed)
             except TideError as error:
-                log.info("the journal is not written anew: %s", error)
+                log.info("cannot rewrite the journal: %s", error)
                 self._next = None
         self._changed = {}
 
     async def sync(self) -> None:
-        """They survive the end of the machine, too."""
+        """Make all writes so far survive a machine crash."""
         if not self._is_sound:
             await self.write_anew()
         needed = self._begun + 1
         async with self._syncing:
             if self._done >= needed:
-                return  # one that began later than this call
+                return  # covered by a sync that started after this call
             self._begun += 1
             begun = self._begun
             assert self._file is not None, "it has begun"
@@ -225,16 +225,16 @@ class Journal:
             self._is_named = True
 
     async def run(self) -> None:
-        """Sync what was committed, and keep the file small, for ever."""
+        """Sync commits and compact the file periodically, forever."""
         while True:
             await trio.sleep(SYNC_MS / 1000)
             try:
                 await self.tidy()
             except TideError as error:
-                log.warning("changes of this machine are not on stable storage yet: %s", error)
+                log.warning("local changes are not on stable storage yet: %s", error)
 
     async def tidy(self) -> None:
-        """Do what there is to do now."""
+        """Sync and rewrite the file, if either is due."""
         assert self._file is not None, "it has begun"
         if self._changed or self._file.end != self._synced_end or not self._is_sound:
             await self.sync()
@@ -249,11 +249,11 @@ class Journal:
         self._file.free_space()
         self._file.close()
 
-    # --- writing it anew
+    # --- rewriting
 
     async def write_anew(self) -> None:
-        """Replace the file by one that has only what counts. Commits go on: what they write is in
-        both files, and behind all older values in the new one."""
+        """Replace the file with one that has only live pairs. Concurrent commits go to both files,
+        and follow all older values in the new file."""
         async with self._rewriting:
             path = temporary_path(self._path)
             self._remove_if_there(path)
@@ -289,11 +289,11 @@ class Journal:
             after = next(reversed(piece))
             await trio.lowlevel.checkpoint()
         file.reserve(SPACE_BYTES + SPARE_BYTES)
-        await file.sync()  # the most of it, while other syncs go on
+        await file.sync()  # flush the bulk without blocking other syncs
 
     def _require(self, file: FrameFile) -> None:
         if self._next is not file:
-            raise TideError(Code.NO_SPACE, f"writing {self._path} anew")
+            raise TideError(Code.NO_SPACE, f"rewriting {self._path}")
 
     # --- opening
 
@@ -328,20 +328,21 @@ class Journal:
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
         await self._look_behind(content, end)
         if content.startswith(FIRST_LINE) and not (self.damage and self.damage.kept):
-            self._found = end, last  # else it is written anew
+            self._found = end, last  # otherwise it is rewritten
 
     def _check_format(self, content: bytes) -> None:
         found = FORMAT.match(content)
         if found and found[0] != FIRST_LINE:
             raise TideError(
                 Code.NOT_SUPPORTED,
-                f"{self._path} in the cache folder was written by a later release of TideFS (format"
-                f" {int(found[1])}). It may have changes that no server has: mount with that"
-                " release, or name another cache folder",
+                f"{self._path} in the cache directory was written by a later release of TideFS"
+                f" (format {int(found[1])}). It may contain unsent changes: mount with that"
+                " release, or use another cache directory",
             )
 
     async def _look_behind(self, content: bytes, end: int) -> None:
-        """What is valid ends there. Keep the file if there is something behind that counts."""
+        """Examine the file after its valid ``end``. Quarantine it if changes or conflicts
+        follow."""
         lost_bytes = len(content[end:].rstrip(b"\0"))
         if not lost_bytes and content.startswith(FIRST_LINE):
             return
@@ -353,14 +354,14 @@ class Journal:
             await self._disk.sync_directory("")
         self.damage = Damage(lost_bytes, changes, kept)
         log.warning(
-            "the last %d bytes of the journal in the cache folder were torn or damaged, and are not"
-            " used%s",
+            "the last %d bytes of the journal in the cache directory were torn or damaged, and are"
+            " not used%s",
             lost_bytes,
-            f". {changes} changes are in there: the whole file is kept as {kept}" if kept else "",
+            f". They contain {changes} changes: the file is preserved as {kept}" if kept else "",
         )
 
     async def begin(self) -> None:
-        """Go on with what was loaded."""
+        """Open the loaded journal for writing."""
         if self._found is None:
             await self.write_anew()
             self.commit()
@@ -370,12 +371,12 @@ class Journal:
         if self.damage is not None:
             file.truncate(self._found[0])
         self._file = FrameFile(file, *self._found)
-        if not self.is_same_boot:  # what was read was on stable storage
+        if not self.is_same_boot:  # after a reboot, the loaded data came from stable storage
             await self.sync()
 
 
 async def open_journal(disk: Disk, path: str) -> Journal:
-    """Open the journal in a file, which is made if need be."""
+    """Open a journal, creating its file if necessary."""
     journal = Journal(disk, path)
     await journal.load()
     await journal.begin()

@@ -1,4 +1,4 @@
-"""Opens what this machine has stored for disconnected operation."""
+"""Opens the state that a mount stores locally for disconnected operation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ JOURNAL = "journal"
 
 
 class Local(NamedTuple):
-    """What there is in the directory of a mount, beside its containers."""
+    """The state in the cache directory of a mount, apart from its containers."""
 
     journal: Journal
     tree: Tree
@@ -38,16 +38,16 @@ class Local(NamedTuple):
 
     @property
     def order(self) -> Order:
-        """The last order that was stored."""
+        """The stored connectivity override."""
         stored = self.journal.get(ORDER)
         return next((one for one in Order if one.value.encode() == stored), Order.NONE)
 
     def store_order(self, order: Order) -> None:
-        """Keep an order for later mounts, with the next commit of the journal."""
+        """Store a connectivity override for later mounts, with the next journal commit."""
         self.journal.put(ORDER, order.value.encode())
 
     def servers(self, ports: Ports, remote: RemoteServers) -> DisconnectableServers:
-        """``remote``, or this machine in its place."""
+        """Wrap ``remote`` so that the emulator can stand in for it."""
         now_ns = ports.clock.monotonic_ns()
         state = State.CONNECTED
         if not remote.is_linked or self.order is Order.DISCONNECT:
@@ -69,8 +69,8 @@ class Local(NamedTuple):
 
 
 async def open_local(ports: Ports, vouched: Vouched = always) -> Local:
-    """Open the journal, and the tables in it. ``vouched``: see ``Journal.load``. If the machine has
-    stopped, the journal is not settled yet."""
+    """Open the journal and its tables. ``vouched``: see ``Journal.load``. After a machine crash,
+    the caller must still complete recovery."""
     journal = Journal(ports.disk, JOURNAL)
     await journal.load(vouched)
     journal.is_settled = journal.is_same_boot
@@ -83,8 +83,8 @@ async def open_local(ports: Ports, vouched: Vouched = always) -> Local:
 
 
 def stored_files(writes: Writes, before: Writes) -> list[tuple[int, int]]:
-    """The files that get bytes by these writes which only this machine has: inode and data version.
-    ``before``: what was written earlier."""
+    """The inode and data version of each file to which these writes give local-only data.
+    ``before``: the earlier writes."""
     found = []
     for key, packed in writes.items():
         if key[:1] != keys.INODE or packed is None:
@@ -98,8 +98,8 @@ def stored_files(writes: Writes, before: Writes) -> list[tuple[int, int]]:
 
 
 async def set_log_aside(disk: Disk) -> tuple[str, int]:
-    """The directory is for another cluster from now on. If there are changes that no server has, or
-    conflicts, the log is kept for people: where, and how many lines describe it."""
+    """Clear the journal before the directory is used for another cluster. If it has unsent changes
+    or conflicts, quarantine it. Return its path and the number of lines in its description."""
     if not disk.exists(JOURNAL):
         return "", 0
     lines = []
@@ -124,14 +124,14 @@ async def set_log_aside(disk: Disk) -> tuple[str, int]:
 
 
 async def _tell(disk: Disk, local: Local, kept: str, now_ns: int) -> None:
-    """Changes are in a damaged journal that was kept: describe them beside it, and in the list of
-    conflicts."""
+    """Describe the changes in a quarantined, damaged journal in a file beside it, and add a
+    conflict."""
     changes = await unused_changes(disk, kept)
     lines = _lines([described(change, local.tree) for _, change in changes])
     await replace_file(disk, f"{kept}.txt", [lines])
     detail = (
-        f"the log of changes was damaged: {len(changes)} changes that no server has could not be"
-        f" carried out. {kept}.txt in the cache folder describes them"
+        f"the offline log was damaged: {len(changes)} unsent changes could not be"
+        f" applied. {kept}.txt in the cache directory describes them"
     )
     local.conflicts.add(Conflict(Kind.DAMAGED, "/", kept, detail, now_ns))
 
@@ -141,8 +141,8 @@ def _lines(lines: Sequence[str]) -> bytes:
 
 
 async def check_cluster(disk: Disk, known: str, found: str) -> None:
-    """The servers are of the cluster ``found``, and what is here is of ``known``. FOREIGN_FOLDER if
-    there are changes that no server has, or conflicts."""
+    """Raise FOREIGN_FOLDER if the servers belong to cluster ``found`` while the cache has unsent
+    changes or conflicts of cluster ``known``."""
     if found == known or not disk.exists(JOURNAL):
         return
     journal = Journal(disk, JOURNAL)
@@ -151,7 +151,7 @@ async def check_cluster(disk: Disk, known: str, found: str) -> None:
     if changes or conflicts:
         raise TideError(
             Code.FOREIGN_FOLDER,
-            f"the servers are of cluster {found}, and on this mount point {changes:,} changes and"
-            f" {conflicts:,} conflicts of cluster {known} are only on this machine: mount that"
-            " cluster here to send them, or choose another folder for this one (-o cache_dir=)",
+            f"the servers belong to cluster {found}, but on this mount point {changes:,} changes"
+            f" and {conflicts:,} conflicts of cluster {known} are only on this machine: mount that"
+            " cluster here to send them, or choose another cache directory (-o cache_dir=)",
         )

@@ -1,8 +1,8 @@
-"""Locks among the processes of this machine, while it answers in place of the servers. Pure.
+"""Arbitrates locks among local processes while the mount is offline. Pure.
 
-They are held in a lock table of the metaservers' own, in memory: locks end with this process, as do
-all open files of the mount. The locks that were held when the servers were lost are in it from the
-start.
+The locks are in an in-memory instance of the metaservers' lock table: they end with this process,
+as do all open files of the mount. The table starts with the locks that were held when the mount
+went offline.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ from ....metaserver.state.tables.inodes import Inodes
 
 REQUESTS = (SetLock, Unlock, Withdraw, TestLock, GetSessionLocks)
 TOKEN = 1
-"""The fencing token of all locks that are granted here: lower than those of the servers, which must
-not refuse the next holder of a lock for it."""
+"""The fencing token of all locally granted locks. It is lower than the servers' tokens, so that it
+never fences off the next holder of a lock."""
 FIRST_TICKET = 1 << 60
-"""Tickets of the servers are lower, so none is taken for one of here."""
+"""The servers' tickets are lower, so they cannot be confused with local tickets."""
 
 
 class LocalLocks:
     """The locks of one session."""
 
     def __init__(self, inodes: Inodes, locked: Callable[[int], None]) -> None:
-        """``inodes``: those that can be locked. ``locked``: called with each one that is."""
+        """``inodes``: the inodes that can be locked. ``locked``: called with each locked inode."""
         self._locked = locked
         self.granted: Callable[[LocksGranted], None] = lambda notice: None
-        """Called when locks are granted that were waited for."""
+        """Called when waiting locks are granted."""
         self._inodes = inodes
         self._tables = Tables(MemoryKeyValue())
         self._session = 0
         self._ticket = FIRST_TICKET
 
     def begin(self, session: int, held: Iterable[SetLock]) -> None:
-        """From now on these locks are held, and no others."""
+        """Reset the table to the locks in ``held``."""
         self._tables = Tables(MemoryKeyValue())
         self._tables.inodes = self._inodes
         self._tables.sessions.add(SessionRecord(session, b"", "", 0, 0))
@@ -66,14 +66,14 @@ class LocalLocks:
                 self.answer(request)
             except TideError as error:
                 if error.code is not Code.STALE_HANDLE:
-                    raise  # else the file was removed, and nobody can open it again
+                    raise  # otherwise the file was removed and cannot be opened again
 
     def is_locked(self, inode: int) -> bool:
         """Whether a process holds a lock on the inode."""
         return any(self._tables.locks.count_held(inode, kind) for kind in LockKind)
 
     def answer(self, request: Request[Any]) -> Message:
-        """The reply to one of ``REQUESTS``; all errors that the metaservers give."""
+        """Execute one of ``REQUESTS``; raises the same errors as the metaservers."""
         if isinstance(request, GetSessionLocks):
             waiting = [lock.ticket for lock in self._tables.locks.waits_in(self._session)]
             return SessionLocks(sorted(waiting), [])

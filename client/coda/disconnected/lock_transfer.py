@@ -15,8 +15,8 @@ log = logging.getLogger(__name__)
 
 
 class _Agreed(NamedTuple):
-    """The locks of a session on the servers, and for each what they said: None, if another client
-    has one that conflicts with it."""
+    """The locks that a session has requested from the servers, with the reply to each: None if
+    another client holds a conflicting lock."""
 
     session: int
     held: list[SetLock]
@@ -25,7 +25,7 @@ class _Agreed(NamedTuple):
 
 
 class LockTransfer:
-    """That of one mount. ``locks``: set by the vfs."""
+    """Transfers the locks of one mount. The vfs sets ``locks``."""
 
     def __init__(
         self, remote: MetaServers, local: LocalLocks, numbers: Numbers, *, is_local: bool
@@ -37,13 +37,13 @@ class LockTransfer:
         self._numbers = numbers
         self._is_local = is_local
         self._locked_there: list[SetLock] = []
-        """Locks that an earlier connection may have left on the servers, with their inode numbers
-        of that time: a conflict moves an open file to another inode."""
+        """Locks that an earlier connection may have left on the servers, with the inode numbers of
+        that time: a conflict moves an open file to another inode."""
         self._agreed: _Agreed | None = None
-        """What the servers have said about the locks that are held here."""
+        """The servers' replies for the locally held locks."""
 
     def take(self, session: int) -> None:
-        """From now on the locks are held here."""
+        """Move the locks to the emulator."""
         held = [] if self.locks is None else self.locks.held()
         self._agreed, self._is_local = None, True
         self._local.begin(session, held)
@@ -52,7 +52,7 @@ class LockTransfer:
             self.locks.moved(session, [])
 
     def is_agreed(self) -> bool:
-        """Whether the servers were asked for the locks that are held here, and for no others."""
+        """Whether exactly the locally held locks have been requested from the servers."""
         if self.locks is None or not self._is_local:
             return True
         held, agreed = self.locks.held(), self._agreed
@@ -62,8 +62,8 @@ class LockTransfer:
         return (agreed.session, agreed.held, agreed.there) == (self._remote.session, held, there)
 
     async def agree(self) -> None:
-        """Ask the servers for the locks that are held here, and release what an earlier connection
-        has left there. Whoever decides on the state next must do so at once."""
+        """Request the locally held locks from the servers, and release those left by an earlier
+        connection. The caller must decide on the next state immediately afterwards."""
         while not self.is_agreed():
             assert self.locks is not None, "it has locks"
             session, held = self._remote.session, self.locks.held()
@@ -105,7 +105,7 @@ class LockTransfer:
             return None
 
     def give(self, session: int) -> None:
-        """From now on they are held there."""
+        """Move the locks back to the servers."""
         agreed, self._agreed, self._locked_there = self._agreed, None, []
         self._is_local = False
         if self.locks is not None:

@@ -1,4 +1,4 @@
-"""Logged changes as requests, and back. Pure."""
+"""Converts between logged changes and requests. Pure."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -27,7 +27,7 @@ def with_request(change: LoggedChange, request: Change[Any]) -> LoggedChange:
 
 
 def inodes_of(change: LoggedChange, request: Change[Any]) -> set[int]:
-    """All inodes that a change concerns."""
+    """All inodes that a change affects."""
     named = {getattr(request, field, 0) for field in INODE_FIELDS}
     return (named | {change.made, change.target, change.displaced}) - {0}
 
@@ -44,7 +44,7 @@ def directories_of(request: Change[Any]) -> Iterable[int]:
 
 
 def place_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
-    """The directory and the name that nothing has after a change."""
+    """The directory entry that a change leaves unused."""
     if isinstance(request, Unlink | RemoveDirectory):
         return request.parent, request.name
     if isinstance(request, Rename) and not request.flags & RenameFlags.EXCHANGE:

@@ -1,25 +1,25 @@
-"""Keeps the log of changes short while it grows. Pure.
+"""Keeps the offline log short by merging and cancelling changes. Pure.
 
 These are the optimisations of Coda's client modify log (Kistler and Satyanarayanan 1992, section
-4.4.2). A new change is compared with a few earlier ones of the same inode, so its cost does not
-grow with the log:
+4.4.2). A new change is compared with only a few earlier changes of the same inode, so the cost does
+not grow with the log:
 
-| new change | what becomes of it |
+| new change | optimisation |
 |---|---|
-| bytes of a file | the first such change stands for all, because the newest bytes are sent |
-| attributes | merged with the last such change |
-| a name is moved again | one move, if nothing else has changed in these directories |
-| the last name of an inode goes that was created here | all changes of the inode are dropped |
-| the last name of another inode goes | its bytes and attributes are dropped |
+| file data | the first such change represents all, because the newest data is sent |
+| attributes | merged with the last attribute change |
+| second rename | merged into one rename, if nothing else has changed in the directories |
+| last unlink of a locally created inode | all changes of the inode are dropped |
+| last unlink of another inode | its data and attribute changes are dropped |
 
-The servers end with the same tree as without this: names, bytes, attributes. Only ctime may differ.
-Three things limit what is merged:
+The resulting names, data and attributes on the servers are the same as without optimisation. Only
+ctime may differ. Three rules limit merging:
 
-- The servers may have a part of the log for a long time. In no such state may a file or directory
-  be open to more people than it ever was here. So a change of permissions goes to an earlier place
-  only if it takes permissions away.
-- What replaces a file atomically here does so there.
-- A change that is being sent stays as it is.
+- The servers may hold a prefix of the log for a long time. No such state may grant wider access to
+  a file or directory than it ever had locally. So a permission change moves to an earlier position
+  only if it removes permissions.
+- An atomic replacement of a file stays atomic on the servers.
+- A change in flight is not modified.
 """
 
 from collections.abc import Collection
@@ -56,7 +56,7 @@ from .logged import (
 from .records import LoggedChange
 
 _OF_CONTENT = (Publish, SetAttributes, SetXattr, RemoveXattr)
-"""Changes that nobody sees when the inode is gone."""
+"""Changes that have no visible effect once the inode is deleted."""
 
 
 class Trail:
@@ -66,19 +66,19 @@ class Trail:
 
     def __init__(self) -> None:
         self.count = 0
-        """How many changes concern the inode."""
+        """The number of changes that affect the inode."""
         self.last = 0
-        """The last one that did, which may be gone."""
+        """The last change that affected the inode. It may have been removed."""
         self.own: list[int] = []
-        """Those of the inode itself; not those of names in it."""
+        """The changes of the inode itself, excluding those of its directory entries."""
         self.stores: list[int] = []
-        """Those of its bytes."""
+        """The changes of its data."""
         self.attributes = 0
-        """The last one of its attributes, if others can be merged into it."""
+        """The last attribute change, if later ones can be merged into it."""
 
 
 class Trails:
-    """Those of all inodes that have logged changes."""
+    """Indexes the logged changes by inode and by directory entry."""
 
     def __init__(self) -> None:
         self._of: dict[int, Trail] = {}
@@ -88,7 +88,7 @@ class Trails:
         return inode in self._of
 
     def of(self, inode: int) -> Trail:
-        """That of an inode."""
+        """The changes of an inode."""
         return self._of.get(inode) or Trail()
 
     def at(self, place: Place) -> Collection[int]:
@@ -96,11 +96,11 @@ class Trails:
         return self._at.get(place, ())
 
     def stored(self) -> list[int]:
-        """All files whose bytes were changed."""
+        """All files with changed data."""
         return [inode for inode, trail in self._of.items() if trail.stores]
 
     def added(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
-        """There is a change with this number."""
+        """Add a change to the index."""
         for place in places_of(request):
             self._at.setdefault(place, set()).add(number)
         for inode in inodes_of(change, request):
@@ -114,10 +114,10 @@ class Trails:
         elif isinstance(request, SetAttributes):
             trail.attributes = number
         elif isinstance(request, SetXattr | RemoveXattr):
-            trail.attributes = 0  # an access list changes the mode, too
+            trail.attributes = 0  # an ACL changes the mode, too
 
     def removed(self, number: int, change: LoggedChange, request: Change[Any]) -> set[int]:
-        """It is gone. The inodes that it concerned."""
+        """Remove a change from the index. Return the inodes that it affected."""
         for place in set(places_of(request)):
             self._at[place].remove(number)
             if not self._at[place]:
@@ -137,7 +137,7 @@ class Trails:
 
 
 class Log(Protocol):
-    """The log, as the rules see it."""
+    """The log operations that the optimisations need."""
 
     trails: Trails
 
@@ -146,11 +146,11 @@ class Log(Protocol):
         ...
 
     def is_open(self, number: int) -> bool:
-        """Whether it may still be changed: it exists, and is not being sent."""
+        """Whether a change may still be modified: it exists and is not in flight."""
         ...
 
     def is_last(self, number: int) -> bool:
-        """Whether no other was added after it."""
+        """Whether no change was added after this one."""
         ...
 
     def append(self, change: LoggedChange) -> None: ...
@@ -162,12 +162,12 @@ class Log(Protocol):
     def remove(self, number: int) -> None: ...
 
     def inode(self, number: int) -> Inode | None:
-        """An inode as it is here after the new change."""
+        """The local state of an inode after the new change."""
         ...
 
 
 def add(log: Log, change: LoggedChange, request: Change[Any]) -> None:
-    """Add a change that was just made here to a log."""
+    """Add a change that was just applied locally to a log."""
     match request:
         case Publish():
             _store(log, change, request)
@@ -191,17 +191,17 @@ def _exists(log: Log, number: int) -> bool:
 
 
 def _merged(log: Log, at: int, change: LoggedChange, request: Change[Any]) -> None:
-    """A change takes the place of an earlier one, and counts as old as that."""
+    """Replace an earlier change with a new one, which inherits its age."""
     before = log.change(at)
     since_ns = before.since_ns or before.time_ns
     log.put(at, with_request(replace(change, since_ns=since_ns), request))
 
 
-# --- bytes and attributes ---------------------------------------------------------------------
+# --- data and attributes ----------------------------------------------------------------------
 
 
 def _open_store(log: Log, inode: int) -> int:
-    """The change that brings the servers the newest bytes of a file."""
+    """The modifiable change that will send the newest data of a file; 0: none."""
     stores = log.trails.of(inode).stores
     return stores[-1] if stores and log.is_open(stores[-1]) else 0
 
@@ -221,7 +221,7 @@ def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> N
         return
     request = _with_fixed_times(request, change.time_ns)
     at = _open_store(log, request.inode)
-    if at and request.mtime_ns is not None:  # it is the time of the newest bytes
+    if at and request.mtime_ns is not None:  # the mtime of the newest data
         _merged(log, at, change, replace(request_of(log.change(at)), mtime_ns=request.mtime_ns))
         request = replace(request, mtime_ns=None)
         if _is_empty(request):
@@ -248,18 +248,18 @@ def _is_empty(request: SetAttributes) -> bool:
 
 
 def _may_go_back(log: Log, at: int, before: SetAttributes, request: SetAttributes) -> bool:
-    """Whether attributes may be set at the earlier place of others."""
+    """Whether an attribute change may be merged into the earlier change ``at``."""
     if request.uid is not None or request.gid is not None or request.kill_privileges:
         return False
     if request.mode is not None and (before.mode is None or request.mode & ~before.mode):
-        return False  # more people would see what is there until then
-    # Names that change in a directory change its mtime.
+        return False  # the intermediate state would be exposed to more users
+    # Changing the entries of a directory changes its mtime.
     return request.mtime_ns is None or log.trails.of(request.inode).last == at
 
 
 def _combined(log: Log, before: SetAttributes, request: SetAttributes) -> SetAttributes:
-    """Two changes in one. A change of the owner removes set-user-id and the like from a mode that
-    was set before; a mode in the same request stays as it is."""
+    """Merge two attribute changes. A change of owner clears set-user-ID and similar bits from an
+    earlier mode, but not from a mode in the same request."""
     mode = request.mode
     if mode is None and before.mode is not None:
         inode = log.inode(request.inode)
@@ -277,7 +277,7 @@ def _combined(log: Log, before: SetAttributes, request: SetAttributes) -> SetAtt
 
 
 def _drop_times(log: Log, at: int, *, atime: bool = False, mtime: bool = False) -> None:
-    """Times that were set by a change are set again by a later one."""
+    """Remove the timestamps from a change that a later change overwrites."""
     before = request_of(log.change(at))
     assert isinstance(before, SetAttributes)
     after = replace(
@@ -305,8 +305,8 @@ def _append_of_names(log: Log, change: LoggedChange, request: Change[Any]) -> No
 
 
 def _keep_time(log: Log, directory: int, given_ns: int = 0) -> None:
-    """The mtime of a directory came from a change of its names that is dropped. ``given_ns``: the
-    one that it gets from the log all the same."""
+    """Preserve the mtime that a dropped entry change gave to a directory. ``given_ns``: the mtime
+    that the remaining log gives it."""
     inode = log.inode(directory)
     if inode is None or not inode.links or inode.mtime_ns == given_ns:
         return
@@ -327,8 +327,8 @@ def _remove_name(log: Log, change: LoggedChange, request: Unlink | RemoveDirecto
 
 
 def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
-    """An inode has lost its last name, which was this one. Drop the changes of it that nobody will
-    see. What the servers have under that name then, 0: nothing; None: this inode."""
+    """Drop the unobservable changes of an inode that has lost its last link, ``name``. Return the
+    inode that the servers then have under that name; 0: none; None: this inode."""
     trail = log.trails.of(number)
     own = [(at, log.change(at)) for at in sorted(trail.own) if log.is_open(at)]
     changes = [(at, change, request_of(change)) for at, change in own]
@@ -354,7 +354,7 @@ def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
 
 
 def _name_given(request: Change[Any]) -> tuple[int, bytes] | None:
-    """The place where an inode has a name after a change of it."""
+    """The directory entry that a change gives to its inode."""
     match request:
         case Rename():
             return request.new_parent, request.new_name
@@ -368,7 +368,7 @@ def _is_exchange(request: Change[Any]) -> bool:
 
 
 def _remove_instead(log: Log, at: int, change: LoggedChange, request: Rename) -> None:
-    """What was moved is gone, so what it has replaced is only removed."""
+    """Turn the rename of a deleted inode into a removal of the inode that it replaced."""
     displaced = log.inode(change.displaced)
     is_directory = displaced is not None and displaced.kind is Kind.DIRECTORY
     removal = (RemoveDirectory if is_directory else Unlink)(request.new_parent, request.new_name)
@@ -387,7 +387,7 @@ def _rename(log: Log, change: LoggedChange, request: Rename) -> None:
 
 
 def _moved_on(log: Log, change: LoggedChange, request: Rename) -> bool:
-    """Merge two moves of an inode, if nothing has happened to it or its directories between."""
+    """Merge two renames of an inode, if neither it nor the directories changed in between."""
     at = log.trails.of(change.target).last
     before = _move_before(log, at, change, request)
     if before is None:
@@ -409,7 +409,7 @@ def _moved_on(log: Log, change: LoggedChange, request: Rename) -> bool:
 
 
 def _move_before(log: Log, at: int, change: LoggedChange, request: Rename) -> Rename | None:
-    """The change with this number, if a later move can be merged with it."""
+    """The rename ``at``, if a later rename can be merged with it."""
     if not at or not log.is_open(at):
         return None
     first, before = log.change(at), request_of(log.change(at))
@@ -423,5 +423,5 @@ def _move_before(log: Log, at: int, change: LoggedChange, request: Rename) -> Re
     moved = log.inode(change.target)
     is_directory = moved is None or moved.kind is Kind.DIRECTORY
     if is_directory and not log.is_last(at):
-        return None  # the new directory may have been in it
+        return None  # the destination may have been inside the moved directory
     return None if _is_exchange(before) or _is_exchange(request) else before

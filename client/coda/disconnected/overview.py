@@ -1,4 +1,4 @@
-"""What people want to know of a mount that can work without servers."""
+"""Reports the status of a mount that can work offline."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from .servers import DisconnectableServers
 
 
 class Overview:
-    """The connection of one mount, and what it could do without servers."""
+    """The connection status and offline availability of one mount."""
 
     def __init__(self, local: Local, servers: DisconnectableServers, clock: Clock) -> None:
         self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
         self._servers = servers
         self._clock = clock
         self.trouble: Callable[[], str] = str
-        """Why no metaserver answers; empty: one does."""
+        """Why no metaserver is reachable; empty if one is."""
         self.obstacle: Callable[[], str] = str
         """Why the sender makes no progress; empty: no reason is known."""
 
     @property
     def backlog(self) -> Backlog:
-        """What waits for the servers, or for the user."""
+        """The unsent changes and unresolved conflicts."""
         return Backlog.of(len(self._log), (one for _, one in self._conflicts.all()))
 
     def status(self) -> ConnectionStatus:
-        """The connection, and the changes that wait."""
+        """The status of the connection and the offline log."""
         connectivity = self._servers.connectivity
         first = next(self._log.all(), None)
         age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
@@ -58,8 +58,8 @@ class Overview:
         return 0 if known is None else known.stored_bytes
 
     def missing(self, inode: int, version_held: int) -> str:
-        """What this machine lacks to use an inode without servers; empty: nothing.
-        ``version_held``: the data version of the bytes that are here; 0: there are none."""
+        """Describe what the cache lacks to use an inode offline; empty: nothing. ``version_held``:
+        the cached data version; 0: none."""
         self._servers.catch_up()
         known = self._tree.inode(inode)
         if known is None:

@@ -1,32 +1,32 @@
-"""What is stored on this machine for disconnected operation, beside the tree itself. Pure.
+"""Defines the records that are stored for disconnected operation, apart from the tree. Pure.
 
-All of it is in one key-value store (`journal.py`), and so are the tables of the state machine
-(`metaserver/state/keys.py`). The state shares only the prefixes ``A``, ``C`` and ``V``, for tables
-that are empty in a client:
+They share one key-value store (`journal.py`) with the tables of the state machine
+(`metaserver/state/keys.py`). Only the prefixes ``A``, ``C`` and ``V`` overlap, and those tables are
+empty in a client:
 
 | key                    | value (codec.pack)                                                |
 |------------------------|-------------------------------------------------------------------|
-| ``A`` path             | nothing: people were told of this file in ``aside/``              |
-| ``B`` inode            | Base: the inode as the servers had it when it was changed here    |
-| ``C`` directory        | the data version at which all names of the directory were known   |
-| ``F``                  | Sending: the changes that were sent, and whose outcome is unknown |
+| ``A`` path             | empty: this file in ``aside/`` was reported to the user           |
+| ``B`` inode            | Base: the remote state of the inode at its first local change     |
+| ``C`` directory        | the data version at which the directory was completely cached     |
+| ``F``                  | Sending: the batch that is in doubt                               |
 | ``H``                  | (path, priority, recursive) of each HoardEntry                    |
 | ``K`` number           | Conflict                                                          |
-| ``L`` number           | LoggedChange: a change that no server knows, in order             |
-| ``N`` directory, name  | the name that the servers have for it: see ``ChangeLog.renamed``  |
-| ``P`` inode            | the servers' number of an inode that was created here; or that    |
-|                        | they have none, for one with a number of theirs                   |
-| ``R`` inode, place     | nothing: the inode has, or had, this place (directory, name)      |
+| ``L`` number           | LoggedChange: an unsent change, in order                          |
+| ``N`` directory, name  | the remote name of the entry: see ``ChangeLog.renamed``           |
+| ``P`` inode            | the remote number of a locally created inode, or a marker that an |
+|                        | inode with a reserved number does not exist on the servers        |
+| ``R`` inode, entry     | empty: the inode has, or had, this entry (directory, name)        |
 | ``S``                  | Settings                                                          |
-| ``V`` inode            | the data version that its bytes had here before the servers got them |
-| ``W`` inode            | something of it should be asked for; whether that is its names    |
-| ``X`` inode            | its ``change`` when all its extended attributes were known        |
+| ``V`` inode            | the local data version of its contents before they were sent      |
+| ``W`` inode            | the inode needs a refresh; whether that includes its entries      |
+| ``X`` inode            | its ``change`` when all its extended attributes were cached       |
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
-| 0xea inode             | PartialUpload: what the servers have of an interrupted upload     |
+| 0xea inode             | PartialUpload: the progress of an interrupted upload              |
 | 0xe4                   | the number of the next conflict                                   |
-| 0xe8                   | the value of the ``Order`` that a user has given, as text         |
+| 0xe8                   | the value of the user's ``Order``, as text                        |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -63,18 +63,18 @@ STATE_VERSION = 2
 writes names without the back references of version 3."""
 
 FIRST_LOCAL_INODE = 1 << 55
-"""Inodes that are created here get numbers from there on. The servers count from 1, and a node of
-the kernel has 56 bits for the number (`client/fuse/nodeids.py`)."""
+"""The first number for inodes that are created offline. The servers count from 1, and a kernel node
+ID has 56 bits for the number (`client/fuse/nodeids.py`)."""
 
 NOT_THERE = 0
-"""In place of the servers' number: they have reserved one for the inode, and do not know it."""
+"""Stored as the remote number of an inode that has a reserved number but exists only locally."""
 
 LOCAL_VERSIONS = 1 << 48
-"""Data versions above this one are of bytes that only this machine has."""
+"""Data versions above this value denote local-only data."""
 
 
 class Origin(NamedTuple):
-    """The version of a file from which new bytes were made."""
+    """The version of a file from which new contents derive."""
 
     data_version: int
     size: int
@@ -84,22 +84,21 @@ class Settings(msgspec.Struct, array_like=True):
     """One record for the whole store."""
 
     next_inode: int = FIRST_LOCAL_INODE
-    """The number of the next inode that is created here."""
+    """The number of the next locally created inode."""
     next_change: int = 1
     """The number of the next logged change."""
     sender: int = 0
-    """The session on the servers in which changes are being sent, or were when this process ended;
-    0: none."""
+    """The session in which changes are being sent, or were when the process exited; 0: none."""
 
 
 class Base(msgspec.Struct, array_like=True, frozen=True):
-    """An inode as the servers had it before this machine changed it.
+    """The remote state of an inode before its local changes.
 
-    ``parent`` and ``name``: where it was found then, or where a change has put it that the servers
-    have. ``xattrs``: its extended attributes, as far as they were known. ``sent_at`` and
-    ``sent_bytes``: what this machine has appended to a file may be there already, at this position:
-    the answer was lost. ``sent_version``: the data version, here, of the bytes that the servers
-    have got last. ``is_placeholder``: a batch has created the file, and its bytes are still logged.
+    ``parent`` and ``name``: its entry at that time, or after a change that the servers have
+    applied. ``xattrs``: its extended attributes, as far as they were cached. ``sent_at`` and
+    ``sent_bytes``: the offset and length of an append that is in doubt. ``sent_version``: the local
+    data version that was last sent. ``is_placeholder``: a batch has created the file, and its data
+    is still in the log.
     """
 
     attributes: Attributes
@@ -113,8 +112,8 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PartialUpload(msgspec.Struct, array_like=True, frozen=True):
-    """A staging file on the servers. ``content``: data version, size and checksum of the container
-    of which it has the ranges ``done``."""
+    """A staging file on the servers. ``content``: the data version, size and checksum of the
+    container. ``done``: the ranges that have been uploaded."""
 
     source: int
     source_size: int
@@ -123,10 +122,10 @@ class PartialUpload(msgspec.Struct, array_like=True, frozen=True):
 
 
 class HoardEntry(msgspec.Struct, array_like=True, frozen=True):
-    """A path within the mount, from ``/`` on, that must be here when no server answers.
+    """A path that must be available offline, absolute within the mount.
 
-    ``priority``: a higher one stays when there is no room for all. ``recursive``: with everything
-    below it.
+    ``priority``: higher priorities are retained when space is short. ``recursive``: include the
+    whole subtree.
     """
 
     path: str
@@ -143,18 +142,18 @@ class HoardCheck(msgspec.Struct, array_like=True, frozen=True):
 
 
 class NewFile(msgspec.Struct, array_like=True, frozen=True):
-    """A file on the servers with the bytes of one that was created here. ``version``: the data
-    version that these have here."""
+    """A remote file that holds the data of a locally created file. ``version``: the local data
+    version of that data."""
 
     attributes: Attributes
     version: int
 
 
 class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
-    """One change that was made here.
+    """One change in the offline log.
 
-    ``method`` and ``fields`` are those of the request, with this machine's inode numbers. The bytes
-    of a Publish are not here: they are in the newest container of the file.
+    ``method`` and ``fields`` are those of the request, with local inode numbers. The data of a
+    Publish is not in the record but in the newest container of the file.
     """
 
     method: int
@@ -165,21 +164,21 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     target: int = 0
     """The inode whose name it removes, or moves."""
     displaced: int = 0
-    """The inode that loses its name to another one."""
+    """The inode whose entry the change replaces."""
     since_ns: int = 0
-    """When the first of the changes was made that are merged in it; 0: ``time_ns``."""
+    """The time of the first change that was merged into this one; 0: ``time_ns``."""
     is_unclear: bool = False
-    """The servers were asked for it, and the answer was lost: they may have carried it out."""
+    """The change was sent and its reply was lost: the servers may have applied it."""
     sent_as: NewFile | None = None
-    """The one that may have got the name of this one then."""
+    """The remote file that the in-doubt request may have linked under this name."""
 
 
 class SentGroup(msgspec.Struct, array_like=True, frozen=True):
     """The effect of a batch that applies a group (`client/coda/reintegration/groups.py`).
 
-    ``files``: this machine's inode number, the servers' inode number, directory and name of each
-    file that gets its contents from the batch. ``names``: each directory, with the number of data
-    versions that the batch adds to it.
+    ``files``: the local inode number, remote inode number, directory and name of each file that
+    gets its contents from the batch. ``names``: each directory, with the number of data versions
+    that the batch adds to it.
     """
 
     files: list[tuple[int, int, int, bytes]]
@@ -189,9 +188,9 @@ class SentGroup(msgspec.Struct, array_like=True, frozen=True):
 class Sending(msgspec.Struct, array_like=True, frozen=True):
     """A batch of changes for the metaservers: see `fs/messages/modlog.py`.
 
-    ``changes``: their numbers in this machine's log, in the order of the batch; 0: the log does not
-    need one, because it is of an inode that has no name any more. ``made``: for each
-    inode that the batch creates, this machine's number and the one that the servers will use.
+    ``changes``: their numbers in the offline log, in batch order; 0 for a change of an unlinked
+    inode, which is not logged. ``made``: the local and remote numbers of each inode that the batch
+    creates.
     """
 
     log: int
@@ -199,4 +198,4 @@ class Sending(msgspec.Struct, array_like=True, frozen=True):
     changes: list[int]
     made: list[tuple[int, int]]
     group: SentGroup | None = None
-    """If it is set, the batch has the effect of ``changes``, by other requests."""
+    """If set, the batch achieves the effect of ``changes`` through other requests."""

@@ -1,7 +1,6 @@
-"""What the replies of the metaservers say about the tree (`tree.py`). Pure.
+"""Updates the local tree (`tree.py`) from the replies of the metaservers. Pure.
 
-Replies may overtake each other. So each piece of knowledge counts at the version of the inode that
-came with it.
+Replies may arrive out of order, so each fact is recorded at the inode version that came with it.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ from .tree import Named, Tree
 from .volumes import put_volume_roots
 
 LISTED_AT_ONCE = 64
-"""So many directories can be listed side by side."""
+"""The maximum number of concurrent listings that are tracked."""
 
 
 class _Part:
-    """The beginning of a listing, up to a cookie. ``version``: of the directory at its start."""
+    """A partial listing, up to a cookie. ``directory``: the attributes when it began."""
 
     def __init__(self, directory: Attributes) -> None:
         self.directory = directory
@@ -54,12 +53,12 @@ class _Part:
 
 
 class Replies:
-    """Teaches a tree."""
+    """Applies replies to a tree."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
         self._parts: OrderedDict[int, _Part] = OrderedDict()
-        """By directory."""
+        """The partial listings, by directory."""
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
             Entry: self._entry,
             Node: self._node,
@@ -78,13 +77,13 @@ class Replies:
         }
 
     def learn(self, request: Request[Any], reply: Message) -> None:
-        """The servers have answered a request."""
+        """Update the tree from a reply."""
         rule = self._rules.get(type(reply))
         if rule is not None and not _is_about_view(request, reply):
             rule(request, reply)
 
     def refused(self, request: Request[Any], error: TideError) -> None:
-        """The servers have refused a request. That does not say at which version."""
+        """Handle an error reply, which carries no version."""
         if error.code is not Code.NO_ENTRY or not isinstance(request, Lookup):
             return
         if self._tree.find(request.parent, request.name) != 0:
@@ -105,7 +104,8 @@ class Replies:
                 self._tree.check_name(attributes.inode)
 
     def _node(self, request: Any, reply: Node) -> None:
-        """An access list changes with the mode, and the mode with it: then all are asked for."""
+        """Update an inode. ACLs and the mode affect each other, so a change to either causes all
+        extended attributes to be fetched again."""
         self._one(request, reply)
         if not isinstance(request, SetXattr | RemoveXattr):
             return
@@ -154,7 +154,7 @@ class Replies:
             self._names_are((reply.parent, {**old, **new}))
         else:
             self._names_are((reply.parent, old), (reply.new_parent, new))
-        if displaced is not None:  # it has lost its name to the other one
+        if displaced is not None:  # its entry was replaced
             self._one(request, Node(displaced))
 
     def _restored(self, request: Restore, reply: Restored) -> None:
@@ -178,14 +178,14 @@ class Replies:
                 continue
             for name, found in names.items():
                 before = part.names.pop(name, None)
-                if before is not None and found is not None:  # a new name is in a later part
+                if before is not None and found is not None:  # a new name comes in a later page
                     part.names[name] = Dentry(found.inode, found.kind, before.cookie)
 
     # --- listings
 
     def _listing(self, request: ReadDirectory, reply: Listing) -> None:
-        """A directory may change between the parts of its listing. Then it counts as listed at its
-        first version, which is out of date: it will be listed again."""
+        """Add a page of a listing. If the directory changes between pages, the listing is recorded
+        at the first version, which is stale, so the directory is listed again."""
         inode = reply.directory.inode
         self._one(request, Node(reply.directory))
         for entry in reply.entries:
@@ -197,7 +197,7 @@ class Replies:
             return
         known = self._tree.inode(inode)
         if known is None or known.data_version != reply.directory.data_version:
-            self._tree.want(inode, names=True)  # a later reply was faster
+            self._tree.want(inode, names=True)  # a newer reply arrived first
             return
         for entry in reply.entries:
             attributes = entry.attributes

@@ -1,7 +1,7 @@
-"""Reads a journal without opening it for use, also behind damage.
+"""Reads a journal without opening it for use, including the frames after damage.
 
-When a journal cannot be used to its end, the whole file is kept in the directory for people
-(`journal.py`). Its name says up to where it was used.
+A journal that cannot be replayed to its end is quarantined whole (`journal.py`). Its file name
+records the offset up to which it was replayed.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from .records import LoggedChange
 from .tree import Tree, decoded
 
 ASIDE = "aside"
-"""What people should look at is in this directory."""
+"""The quarantine directory, for files that the user should examine."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
 
 class Backlog(NamedTuple):
-    """What waits in a cache. ``refused``: those of ``conflicts`` whose change is not on the
-    servers, because they refused it or because it is damaged."""
+    """The pending work in a cache. ``refused``: the number of ``conflicts`` whose change is not on
+    the servers, because it was refused or is damaged."""
 
     changes: int = 0
     conflicts: int = 0
@@ -50,7 +50,7 @@ def is_refusal(kind: str) -> bool:
 
 
 class JournalImage:
-    """All that can be read from the bytes of a journal, including intact frames behind damage."""
+    """The readable contents of a journal, including intact frames after damage."""
 
     def __init__(self, content: bytes) -> None:
         end = max((frame.end for frame in chain(content)), default=START)
@@ -75,12 +75,12 @@ class JournalImage:
 
 
 def kept_path(end: int, checksum: int) -> str:
-    """Where a journal is kept that was used up to ``end``."""
+    """The quarantine path of a journal that was replayed up to ``end``."""
     return f"{ASIDE}/journal-damaged-at-{end}.{checksum:x}"
 
 
 def written_behind(content: bytes, at: int, prefix: bytes) -> dict[bytes, bytes]:
-    """The pairs with a prefix that all valid frames from there on leave."""
+    """The pairs with ``prefix`` that result from all valid frames from offset ``at`` on."""
     left: dict[bytes, bytes] = {}
     for frame in valid_behind(content, at):
         for key, value in frame.writes().items():
@@ -92,10 +92,10 @@ def written_behind(content: bytes, at: int, prefix: bytes) -> dict[bytes, bytes]
 
 
 async def unused_changes(disk: Disk, path: str) -> list[tuple[int, LoggedChange]]:
-    """The logged changes in a kept journal that were not used, in order, with their numbers."""
+    """The changes in a quarantined journal that were not replayed, in order, with their numbers."""
     name = _NAME.fullmatch(path.rpartition("/")[2])
     if name is None:
-        raise TideError(Code.INVALID, f"{path} is no journal that was kept because of damage")
+        raise TideError(Code.INVALID, f"{path} is not a quarantined damaged journal")
     file = disk.open(path)
     try:
         content = await file.read(0, file.size())
@@ -109,7 +109,7 @@ async def unused_changes(disk: Disk, path: str) -> list[tuple[int, LoggedChange]
 
 
 def described(change: LoggedChange, tree: Tree) -> str:
-    """A line about a change, for people."""
+    """A one-line description of a change for the user."""
     request = request_of(change)
     when = datetime.fromtimestamp(change.time_ns // 10**9, UTC).isoformat(sep=" ")
     words = [when, type(request).__name__]

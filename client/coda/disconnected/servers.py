@@ -1,8 +1,8 @@
-"""The metaservers, or this machine in their place.
+"""Routes requests to the metaservers or to the emulator.
 
-Connected, requests go to the metaservers, and the tree learns from the replies. Otherwise the
-emulator answers. When the state changes, the vfs above is told that there is a new connection: so
-its promises end, and it asks for everything again.
+While connected, requests go to the metaservers, and their replies update the local tree. Otherwise
+the emulator serves them. A switch is reported to the vfs as a new connection, so its leases end and
+it revalidates everything.
 """
 
 from __future__ import annotations
@@ -69,13 +69,13 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 
 PROBE_MS = 1_000
-"""How often it is checked whether the servers answer."""
+"""The interval between probes of the servers."""
 LEARN_MS = 500
-"""The tree learns from replies after at most this time."""
+"""The maximum delay before a reply is applied to the local tree."""
 LEARNED_AT_ONCE = 200
 LEARN_ATTEMPTS = 20
 FAR_NS = 3_600 * 10**9
-"""What this machine says itself is valid for as long as it answers."""
+"""The lease duration during emulation: local replies stay valid until emulation ends."""
 
 
 NEW_BYTES = (Publish, Commit)
@@ -86,27 +86,27 @@ OF_NAMES = (
 
 
 class RemoteServers(MetaServers, Protocol):
-    """The real ones."""
+    """The real metaservers."""
 
     async def probe(self, timeout_ms: int) -> None:
-        """Return when the leader has answered; TideError when it does not in time."""
+        """Wait for a reply from the leader; TideError on timeout."""
         ...
 
     def set_cut_off(self, cut_off: bool) -> None:
-        """Whether requests that wait for a server end with NOT_CACHED."""
+        """Set whether requests that wait for a server fail with NOT_CACHED."""
         ...
 
 
 class WriteBack(Protocol):
-    """The changes of the mount that are sent to the servers soon after they were made."""
+    """The write-back log of the mount."""
 
     def hand_over(self) -> None:
-        """This machine is about to answer itself: give it all of them, by ``take_over``."""
+        """Pass all unsent changes to ``take_over``, because emulation is about to start."""
         ...
 
     def go_on(self, guessed: Iterable[int]) -> None:
-        """The servers answer again. In the directories ``guessed`` they may have other names than
-        this machine has told, though at the same version."""
+        """Resume after reconnecting. In the directories ``guessed``, the remote entries may differ
+        from those that the emulator reported, even at the same version."""
         ...
 
 
@@ -114,11 +114,11 @@ class LogWrites(Protocol):
     """Logs what was written to a file that is still open, as an offline fsync(2) does."""
 
     async def __call__(self, inode: int, *, appends: bool) -> None:
-        """``appends``: also if the file was only appended to."""
+        """``appends``: log the file even if it was only appended to."""
 
 
 class _Unsent:
-    """The same changes, for the real servers, which have other numbers for some inodes."""
+    """Adapts ``UnsentChanges`` to remote inode numbers."""
 
     def __init__(self, unsent: UnsentChanges, servers: DisconnectableServers) -> None:
         self._unsent = unsent
@@ -128,8 +128,8 @@ class _Unsent:
         return self._unsent.precedes(self._servers.numbers.from_servers(request))
 
     async def flush(self) -> None:
-        """NOT_CACHED if this machine has taken them over meanwhile: then it must answer what waits
-        for them, too."""
+        """Flush the changes. NOT_CACHED if the emulator has taken them over meanwhile: it must then
+        also serve the requests that wait for them."""
         await self._unsent.flush()
         if self._servers.emulates:
             raise TideError(Code.NOT_CACHED, "the servers do not have the latest changes")
@@ -153,11 +153,11 @@ class DisconnectableServers:
         self.changed = trio.Event()
         """Set, and replaced, at each change of the state."""
         self.cut_off: Callable[[], None] = lambda: None
-        """Called when this machine is about to answer itself."""
+        """Called just before emulation starts."""
         self.changed_elsewhere: Callable[[list[int]], None] = lambda inodes: None
-        """Called with inodes that others are about to change."""
+        """Called with inodes that other clients are about to change."""
         self.interrupted: Callable[[], None] = lambda: None
-        """Called when the mount goes offline, comes back, or has lost its session."""
+        """Called when the mount goes offline, reconnects or loses its session."""
         self.sync_with_log: Callable[[int], None] = lambda inode: None
         """Called with the other files of a set when one of them is created or stored offline."""
         self.log_writes: LogWrites | None = None
@@ -173,14 +173,14 @@ class DisconnectableServers:
         self._session = remote.session or 1
         self._lock_transfer = LockTransfer(remote, emulator.locks, numbers, is_local=self.emulates)
         self._opened: dict[int, int] = {}
-        """How often each inode is open."""
+        """The open count of each inode."""
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
         self._publishing: set[trio.CancelScope] = set()
         """The part of that work that also ends with the session."""
         self._nursery: trio.Nursery | None = None
         self._replies: list[tuple[Request[Any], Message]] = []
-        """From which the tree has not learned yet."""
+        """The replies that have not been applied to the tree yet."""
         emulator.locks.begin(self._session, [])  # the mount may start offline
         emulator.locks.granted = self._granted_here
         remote.listen(self)
@@ -192,13 +192,13 @@ class DisconnectableServers:
 
     @property
     def emulates(self) -> bool:
-        """Whether this machine answers."""
+        """Whether the emulator serves requests."""
         return self.connectivity.state is not State.CONNECTED
 
     # --- the state
 
     async def run(self) -> None:
-        """Watch the connection, and learn, for ever."""
+        """Monitor the connection and apply replies to the tree, forever."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._learn_forever)
@@ -207,7 +207,7 @@ class DisconnectableServers:
                 await self._probe()
                 self.decide()
                 if not self.connectivity.is_missing or not self._remote.is_linked:
-                    began = trio.current_time()  # else the pause was the wait for an answer
+                    began = trio.current_time()  # otherwise the probe's wait counts as the pause
                 await trio.sleep_until(began + PROBE_MS / 1000)
 
     async def _probe(self) -> None:
@@ -226,7 +226,7 @@ class DisconnectableServers:
             self.connectivity.answered(now_ns, (now_ns - began_ns) / NS_PER_MS)
 
     def decide(self) -> None:
-        """Enter the state that follows from what has happened."""
+        """Enter the state that the recorded events call for."""
         now_ns = self.clock.monotonic_ns()
         before = self.state
         unsent = (
@@ -253,7 +253,8 @@ class DisconnectableServers:
     def _change_sides(self, after: State, now_ns: int) -> None:
         self.interrupted()
         if after.emulates:
-            if not self._emulator.log.sender:  # what is in flight may still be carried out in it
+            # requests in flight may still be applied in this session
+            if not self._emulator.log.sender:
                 self._emulator.log.sends_in(self.session_there)
             self.catch_up()
             if self.write_back is not None:
@@ -283,7 +284,7 @@ class DisconnectableServers:
             self._events.expired(session)
 
     def _open_again(self) -> None:
-        """Tell the servers which files are open here."""
+        """Register the locally open files with the servers."""
         assert self._nursery is not None, "it runs"
         for inode, count in self._opened.items():
             for _ in range(count):
@@ -299,7 +300,7 @@ class DisconnectableServers:
             try:
                 await self._remote.exchange(Open(there, 0))
             except TideError as error:
-                log.warning("%s is open here, and not there: %s", inode, error)
+                log.warning("cannot reopen inode %s on the servers: %s", inode, error)
             finally:
                 self._remote.released(there)
 
@@ -318,7 +319,7 @@ class DisconnectableServers:
         """See ``LockTransfer.agree``."""
         await self._lock_transfer.agree()
 
-    # --- learning
+    # --- updating the local tree
 
     async def _learn_forever(self) -> None:
         while True:
@@ -328,30 +329,30 @@ class DisconnectableServers:
                 await trio.lowlevel.checkpoint()
 
     def learn(self, request: Request[Any], reply: Message) -> None:
-        """The servers have carried out a change that was made here first, with this result."""
+        """Queue the result of a write-back change that the servers have applied."""
         self._replies.append((request, reply))
 
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
-        """No server gets these changes of the mount by its modification log any more; see
-        ``Emulator.take_over``. What the inodes are like after them."""
+        """Move changes from the write-back log to the offline log; see ``Emulator.take_over``.
+        Return the resulting attributes of the inodes."""
         for change in changes:
             if change.made_inode:
                 self.numbers.not_there(change.made_inode)
         for lost in self._emulator.take_over(changes, sent):
-            log.error("a change is lost that was done here already: %s", lost)
+            log.error("a locally applied change is lost: %s", lost)
         for change in changes:
             if change.made_inode and not self._emulator.log.touches(change.made_inode):
                 self.numbers.forget(change.made_inode)  # it was removed, too
         try:
             self._storage.commit()
-        except TideError as error:  # the next commit has them, too
+        except TideError as error:  # the next commit includes them
             log.warning("%d changes are not stored yet: %s", len(changes), error)
         inodes = {one.inode for change in changes for one in change.after}
         found = ((inode, self._emulator.tree.inode(inode)) for inode in inodes)
         return {inode: known.attributes() for inode, known in found if known is not None}
 
     def catch_up(self) -> None:
-        """Learn from all replies at once."""
+        """Apply all queued replies to the tree."""
         if self._replies:
             self._learn(len(self._replies))
 
@@ -361,15 +362,15 @@ class DisconnectableServers:
             self._teacher.learn(request, reply)
         try:
             self._storage.commit()
-        except TideError as error:  # the next commit has it, too
-            log.warning("what the servers have said is not stored yet: %s", error)
+        except TideError as error:  # the next commit includes the updates
+            log.warning("updates of the local tree are not stored yet: %s", error)
 
     # --- MetaServers: requests
 
     def _emulated(self, request: Request[R], *, was_sent: bool = False) -> R | Awaitable[R]:
-        """The answer of this machine. What it does not know is asked for, if there are servers.
-        ``was_sent``: they were asked already, and the answer was lost. New bytes are not sent, for
-        changes before them may be in the log: who has them keeps them by ``store``."""
+        """Serve a request from the emulator, and forward cache misses to the servers if they are
+        reachable. ``was_sent``: the request is in doubt. File data is never forwarded, because
+        earlier changes may be in the log: the caller must use ``store``."""
         try:
             reply: Any = self._emulator.answer(request, is_unclear=was_sent)
         except TideError as error:
@@ -377,7 +378,7 @@ class DisconnectableServers:
             may_ask = error.code is Code.NOT_CACHED or (is_lookup and error.code is Code.NO_ENTRY)
             if self.state is State.DISCONNECTED or isinstance(request, NEW_BYTES) or not may_ask:
                 raise
-            if is_lookup:  # others may have made it since the directory was listed
+            if is_lookup:  # another client may have created it since the last listing
                 coming = self._remote.start(self.numbers.to_servers(request))
                 return then(coming, self._learner_of_name(request), _instead_of_none(error))
             if isinstance(request, ReadDirectory) and self._emulator.log.touches(request.inode):
@@ -390,8 +391,8 @@ class DisconnectableServers:
         return reply  # type: ignore[no-any-return]
 
     async def _merged_listing(self, request: Any) -> Any:
-        """The listing of a directory in which this machine has changed names, and does not know all
-        of them: those of the servers beside its own."""
+        """List an incompletely cached directory that has local changes, by merging the remote
+        entries with the local ones."""
         directory, cookie, found = request.inode, 0, []
         while True:
             page = ReadDirectory(self.numbers.there(directory), cookie, READDIR_ENTRIES_MAX)
@@ -410,7 +411,7 @@ class DisconnectableServers:
         return self._emulator.answer(request)
 
     def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:
-        """For a name that is not known here: this machine may have removed it itself."""
+        """Handle the remote lookup of an uncached name, which a logged change may have removed."""
 
         def learn(reply: Any) -> Any:
             found: Entry = self.numbers.from_servers(reply)
@@ -432,8 +433,8 @@ class DisconnectableServers:
             if self.emulates and isinstance(reply, Layout):
                 reply = self._with_fetched_version(reply)  # type: ignore[assignment]
             self._replies.append((request, reply))
-            # The next answer is this machine's, and must agree with this one. And if the process is
-            # killed, the next one must not take an open file that was removed for one that is lost.
+            # The next reply is emulated, and must be consistent with this one. Also, after a
+            # process crash, recovery must not mistake a removed open file for a lost one.
             if self.emulates or self._removes_open(reply):
                 self.catch_up()
             return reply
@@ -448,20 +449,20 @@ class DisconnectableServers:
         return replace(layout, attributes=self._emulator.fetched(layout.attributes))
 
     def _removes_open(self, reply: Message) -> bool:
-        """Whether a file has lost its last name that is open here."""
+        """Whether the reply removes the last link of a locally open file."""
         removed = getattr(reply, "displaced", None) if isinstance(reply, RenameDone) else None
         if isinstance(reply, Removed):
             removed = reply.attributes
         return removed is not None and not removed.links and removed.inode in self._opened
 
     def _opened_late(self, there: int) -> None:
-        """The servers have opened a file for a mount that does not tell them of its open files at
-        the moment, nor that they are closed."""
+        """Release a file that the servers opened during emulation, when the mount does not report
+        opens and closes to them."""
         self._remote.opened(there)
         self._remote.released(there)
 
     def _is_elsewhere(self, request: Request[Any]) -> bool:
-        """Whether a request is about bytes that this machine does not have, and could get."""
+        """Whether a request needs file data that is not cached and can be fetched."""
         if self.state is State.DISCONNECTED or not isinstance(request, Open | GetContent):
             return False
         known = self._emulator.tree.inode(request.inode)
@@ -476,7 +477,7 @@ class DisconnectableServers:
         return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
 
     def _instead(self, request: Request[R]) -> Callable[[TideError], Any]:
-        """What follows an error: if the servers are cut off meanwhile, this machine answers."""
+        """An error handler that falls back to the emulator if the mount has gone offline."""
 
         def answer(error: TideError) -> Any:
             if self._takes_over(request, error):
@@ -489,12 +490,13 @@ class DisconnectableServers:
     def _takes_over(
         self, request: Request[Any], error: TideError, session: int | None = None
     ) -> bool:
-        """Whether this machine answers a request that was sent, and failed. ``session``: the one to
-        which it is bound.
+        """Whether the emulator takes over a failed request. ``session``: the session to which the
+        request is bound.
 
-        So it does when nobody knows whether the servers have carried it out, because the session
-        has ended: a machine may sleep in the middle of a change. Then it finds out before it makes
-        the change again."""
+        The emulator also takes over a request that is in doubt because the session expired, as when
+        a machine sleeps during a change. Reintegration determines the outcome before it repeats the
+        change.
+        """
         if error.code is Code.SESSION_EXPIRED and session is None and _is_of_names(request):
             if not self.emulates:
                 self._enter(State.REINTEGRATING)
@@ -533,10 +535,8 @@ class DisconnectableServers:
     ) -> tuple[R, memoryview]:
         was_sent = not self.emulates
         is_of_log = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
-        if (
-            is_of_log and not was_sent
-        ):  # who sends the log has not noticed yet that it is taken over
-            raise TideError(Code.NOT_CACHED, "the servers do not get changes at the moment")
+        if is_of_log and not was_sent:  # the write-back sender has not yet noticed the takeover
+            raise TideError(Code.NOT_CACHED, "write-back is suspended while offline")
         if was_sent:
             try:
                 reply, content = await self._remote.exchange(
@@ -549,17 +549,18 @@ class DisconnectableServers:
             else:
                 return self._learner(request)(reply), content
         await trio.lowlevel.checkpoint()
-        if was_sent and isinstance(request, SetLock):  # who asks must know that it is asked here
+        # the caller must learn that locks are now local
+        if was_sent and isinstance(request, SetLock):
             raise TideError(Code.SESSION_EXPIRED, "no server can be reached")
         if self._is_elsewhere(request):
             return await self._fetched(request)
         answer = self._emulated(request, was_sent=was_sent)
         return (await answer if hasattr(answer, "__await__") else answer), memoryview(b"")
 
-    # --- bytes
+    # --- file data
 
     def check_reachable(self, what: str) -> None:
-        """NOT_CACHED while no server can be reached."""
+        """Raise NOT_CACHED if the mount is disconnected."""
         if self.state is State.DISCONNECTED:
             raise TideError(Code.NOT_CACHED, what)
 
@@ -581,7 +582,7 @@ class DisconnectableServers:
             raise TideError(Code.NOT_CACHED, what)
 
     def send_in_background(self) -> None:
-        """The link is too slow to wait for: the log of changes takes over what is being sent."""
+        """Move the uploads in progress to the offline log, because the link is too slow."""
         if not self.emulates:
             self._enter(State.REINTEGRATING)
         for scope in self._publishing:
@@ -598,10 +599,10 @@ class DisconnectableServers:
         always: bool = False,
         was_sent: bool = False,
     ) -> Node | None:
-        """The bytes of a file are those of its newest container, until the servers have them.
-        ``base``: the version from which they were made. None: the servers can be reached, and
-        must get them. ``always``: they were asked, and cannot take them now. Then this machine
-        answers until they have them. ``was_sent``: they may have them already."""
+        """Log the newest container as the contents of a file. ``base``: the version from which it
+        derives. Return None if the mount is connected and the caller must publish. ``always``:
+        publishing has failed, so emulate until the data is reintegrated. ``was_sent``: the publish
+        is in doubt."""
         if not self.emulates:
             if not always:
                 return None
@@ -618,7 +619,7 @@ class DisconnectableServers:
                 self.sync_with_log(member)
 
     async def sync(self) -> None:
-        """All changes that were made here are on stable storage."""
+        """Flush all local changes to stable storage."""
         await self._storage.sync()
 
     # --- MetaServers: the session
@@ -629,7 +630,7 @@ class DisconnectableServers:
 
     @property
     def session_there(self) -> int:
-        """The one that this mount has on the servers, or had last."""
+        """The current or most recent session on the servers."""
         return self._remote.session
 
     @property
@@ -663,20 +664,20 @@ class DisconnectableServers:
             self._remote.opened(self.numbers.there(inode), known=known)
 
     def is_open(self, inode: int) -> bool:
-        """Whether a file is open here."""
+        """Whether a file is open on this mount."""
         return inode in self._opened
 
     def open_inodes(self) -> list[int]:
-        """All files that are open here."""
+        """All files that are open on this mount."""
         return list(self._opened)
 
     def is_locked(self, inode: int) -> bool:
-        """Whether a file is locked here, while this machine answers."""
+        """Whether a file is locked in the emulator."""
         return self._emulator.locks.is_locked(inode)
 
     def corrected(self, inodes: list[int]) -> None:
-        """Reintegration has changed these inodes in the tree: the mount and its kernel must drop
-        what they have cached."""
+        """Invalidate the mount's and the kernel's caches of inodes that reintegration has
+        changed."""
         if self._nursery is not None:
             self._nursery.start_soon(self._recall, inodes)
 
@@ -700,7 +701,7 @@ class DisconnectableServers:
     def committed(self, inode: int, index: int, handle: int) -> None:
         self._remote.committed(self.numbers.there(inode), index, handle)
 
-    # --- SessionEvents: what the real servers say
+    # --- SessionEvents: notifications from the real servers
 
     def linked(self) -> None:
         if not self.emulates and self._events is not None:
@@ -740,7 +741,8 @@ class DisconnectableServers:
         return None
 
     async def _learn_again(self, inodes: Sequence[int]) -> None:
-        """Others change these inodes, while this machine answers although there are servers."""
+        """Refresh inodes that other clients change while the mount emulates but can reach the
+        servers."""
         for inode in inodes:
             request = GetAttributes(inode)
             try:
@@ -762,7 +764,7 @@ class DisconnectableServers:
 
 
 def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
-    """If no server can be asked any more, what this machine knows counts."""
+    """An error handler that raises the local error if the servers have become unreachable."""
 
     def failed(error: TideError) -> None:
         if error.code is Code.NOT_CACHED:
@@ -772,8 +774,8 @@ def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
 
 
 def _is_of_names(request: Request[Any]) -> bool:
-    """Whether it is a change of names or attributes, which this machine can make in place of the
-    servers, and which they may have made already."""
+    """Whether a request changes entries or attributes, so that the emulator can apply it even if it
+    is in doubt."""
     if isinstance(request, SetAttributes):
         return request.size is None
     return isinstance(request, OF_NAMES)

@@ -1,16 +1,16 @@
-"""The tree as far as this machine knows it, in the tables of the metaservers' state machine.
+"""The local tree: the cached part of the namespace, in the metaservers' state tables. Pure.
 
-While the servers can be reached, it learns from their replies (`replies.py`). When they cannot,
-this machine carries out requests on it itself, by the servers' own rules (`emulator.py`).
+While the servers are reachable, their replies update the tree (`replies.py`). Offline, the mount
+executes requests on the tree by the servers' own rules (`emulator.py`).
 
-A directory is *complete* when all its names are known. That is so at one data version, which is
-stored with it. When the servers have a later version, the names may be out of date. They are kept
-until newer ones are known, as an old listing is better than none, and the directory is *wanted*:
-somebody should list it (`client/coda/hoard/used_inodes.py`). The same holds for extended
-attributes.
+A directory is *complete* when all its entries are cached. The data version at which that held is
+stored with it. If the servers have a later version, the entries may be stale. They are retained
+until newer ones arrive, because an old listing is better than none, and the directory is marked as
+*wanted*, so that it is listed again (`client/coda/hoard/used_inodes.py`). Extended attributes are
+handled in the same way.
 
-Each change of a name raises the data version of its directory by one. So when as many names differ
-from what was known as there were changes, no other name has changed. Pure.
+Each entry change increments the data version of its directory. So if the number of entries that
+differ from the cache equals the version difference, no other entry has changed.
 """
 
 from __future__ import annotations
@@ -32,67 +32,65 @@ from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from . import records
 
 INODES_END = 1 << 56
-"""The state machine knows no inode at or above the next number that it would give out."""
+"""Used as the next inode number, because the state machine rejects inodes at or above that."""
 NO_VERSION = 0
-"""All names, or extended attributes, are known as they are here: at no version of the servers."""
+"""Marks entries or extended attributes as complete locally, but at no remote version."""
 DEPTH_MAX = 1_000
 
 
 KnownInode = Inode
-"""The record of an inode, for others in the client."""
+"""The inode record, under the name that the rest of the client uses."""
 
 
 class Named(NamedTuple):
-    """What a name stands for."""
+    """The inode to which a name refers."""
 
     inode: int
     kind: Kind
 
 
 class Wanted(NamedTuple):
-    """An inode of which more should be known. ``names``: also what is in the directory."""
+    """An inode that needs a refresh. ``names``: its directory entries too."""
 
     inode: Inode
     names: bool
 
 
 class Tree:
-    """The known part of the tree."""
+    """The cached part of the namespace."""
 
     def __init__(self, kv: KeyValue) -> None:
         self.kv = kv
         self.mounted: int = ROOT
-        """The directory at the mount point. Like the root it needs no name."""
+        """The directory at the mount point. Like the root, it needs no name."""
         self.state = State(kv)
         self.tables = self.state.tables
         self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
         self.changed_here: Callable[[int], bool] = lambda inode: False
-        """Whether an inode has changes that no server knows. What the servers say of it is older
-        then."""
+        """Whether an inode has unsent changes, which make the servers' replies about it stale."""
         self.replaced: set[int] = set()
-        """Files with other bytes than when they were seen first."""
+        """Files whose data version has changed since they were first cached."""
         self.guessed: set[int] = set()
-        """Directories whose names were told as they were known here, at another version than the
-        latest one."""
+        """Directories whose entries were served from a cached version other than the latest."""
         self.has_new_directories = True
         """Whether a directory may be the root of a volume that is not known (`volumes.py`)."""
         self._seen: dict[int, int] = {}
-        """The latest ``change`` that the servers have told of inodes: most replies say nothing
-        new."""
+        """The latest ``change`` that the servers have reported for each inode. Most replies contain
+        nothing new."""
         self.count = 0
-        """The number of known inodes, without those that were created here."""
+        """The number of cached inodes, excluding locally created ones."""
         for key, _ in kv.scan(keys.INODE):
             self.count += _is_of_servers(keys.last_number(key))
 
-    # --- what is known
+    # --- queries
 
     def inode(self, number: int) -> Inode | None:
-        """An inode, if it is known."""
+        """An inode, if it is cached."""
         return self.tables.inodes.get(number)
 
     def is_complete(self, directory: int) -> bool:
-        """Whether all names of a directory are known."""
+        """Whether all entries of a directory are cached."""
         return self._listed_at(directory) is not None
 
     def _listed_at(self, directory: int) -> int | None:
@@ -101,22 +99,22 @@ class Tree:
         return None if packed is None else int(unpack(packed))
 
     def find(self, directory: int, name: bytes) -> int | None:
-        """The inode of a name, 0: it does not exist; None: that is not known."""
+        """The inode of a name; 0: it does not exist; None: not cached."""
         found = self.tables.names.resolve(directory, name)
         if found:
             return found
         return 0 if self.is_complete(directory) else None
 
     def names(self, directory: int) -> list[tuple[bytes, int]]:
-        """The known names of a directory with their inodes, in the order of its listing."""
+        """The cached names of a directory with their inodes, in listing order."""
         return [(one.name, one.inode) for one in self.tables.names.listing(directory, 0)]
 
     def has_target(self, link: int) -> bool:
-        """Whether the target of a symbolic link is known."""
+        """Whether the target of a symbolic link is cached."""
         return self.kv.get(keys.numbered(keys.INLINE, link)) is not None
 
     def has_xattrs(self, inode: Inode) -> bool:
-        """Whether all extended attributes of an inode are known, those of today or earlier ones."""
+        """Whether all extended attributes of an inode are cached, possibly at an older version."""
         return not inode.xattrs or self._xattrs_at(inode.number) is not None
 
     def _xattrs_at(self, inode: int) -> int | None:
@@ -124,16 +122,15 @@ class Tree:
         return None if packed is None else int(unpack(packed))
 
     def is_listed(self, directory: Inode) -> bool:
-        """Whether all names of a directory are known as the servers had them when they last said
-        something about it."""
+        """Whether a directory is complete at the version that the servers last reported."""
         return self.was_listed(directory.number, directory.data_version)
 
     def was_listed(self, directory: int, version: int) -> bool:
-        """Whether all names are known that a directory had at this version."""
+        """Whether a directory is complete at this version."""
         return self._listed_at(directory) == version
 
     def lacks(self, inode: Inode) -> bool:
-        """Whether extended attributes or the target of a link are not known, or out of date."""
+        """Whether the extended attributes or the symlink target are missing or stale."""
         if inode.xattrs and self._xattrs_at(inode.number) != inode.change:
             return True
         return inode.kind is Kind.SYMLINK and not self.has_target(inode.number)
@@ -142,10 +139,10 @@ class Tree:
         """All complete directories."""
         return [keys.last_number(key) for key, _ in self.kv.scan(records.COMPLETE)]
 
-    # --- where it is
+    # --- locations
 
     def place(self, inode: int) -> tuple[int, bytes] | None:
-        """The directory and a name of an inode; if it has none any more, a former one."""
+        """A directory entry of an inode; a former entry if the inode is unlinked."""
         former = None
         for place in self._places(inode):
             if self.tables.names.resolve(*place) == inode:
@@ -154,7 +151,7 @@ class Tree:
         return former
 
     def names_of(self, inode: int) -> list[tuple[int, bytes]]:
-        """The known names of an inode, each with its directory."""
+        """The cached directory entries of an inode."""
         return [one for one in self._places(inode) if self.tables.names.resolve(*one) == inode]
 
     def _places(self, inode: int) -> Iterator[tuple[int, bytes]]:
@@ -162,8 +159,8 @@ class Tree:
             yield int.from_bytes(key[9:17], "big"), key[17:]
 
     def mount(self, directory: int) -> None:
-        """This one is at the mount point. If its place is not known it counts as below the root,
-        where the search of a rename for the ancestors of a directory ends."""
+        """Set the directory at the mount point. If its parent is unknown, the root is assumed, so
+        that a rename's search for the ancestors of a directory terminates."""
         self.mounted, known = directory, self.inode(directory)
         if known is not None and not known.parent:
             known.parent = ROOT
@@ -171,11 +168,12 @@ class Tree:
 
     @property
     def top(self) -> int:
-        """Where paths begin: at the root, or at a mounted volume whose place is not known."""
+        """The directory at which paths begin: the root, or a mounted volume whose entry is
+        unknown."""
         return self.mounted if self.place(self.mounted) is None else ROOT
 
     def path(self, inode: int) -> str:
-        """The path of an inode within the mount, for people."""
+        """The path of an inode within the mount, for display."""
         names: list[str] = []
         while inode != ROOT and len(names) < DEPTH_MAX:
             place = self.place(inode)
@@ -188,7 +186,7 @@ class Tree:
         return "/" + "/".join(reversed(names))
 
     def place_is(self, inode: int, directory: int, name: bytes) -> None:
-        """An inode has this name. A directory has no other one."""
+        """Record an entry of an inode. For a directory, remove any other entry."""
         self.kv.put(_place_key(inode, directory, name), b"")
         known = self.inode(inode)
         if known is None or known.kind is not Kind.DIRECTORY:
@@ -200,11 +198,11 @@ class Tree:
             known.parent = directory
             self.tables.inodes.put(known)
 
-    # --- learning about inodes
+    # --- updating inodes
 
     def node(self, attributes: Attributes, *, only_known: bool = False) -> bool:
-        """The servers have an inode like this, or had it: replies may overtake each other. Whether
-        it was not known: then the caller gives it a name, or calls ``check_name``."""
+        """Cache attributes from a reply, which may be out of order. Return whether the inode is
+        new; the caller must then give it a name or call ``check_name``."""
         number = attributes.inode
         if attributes.change <= self._seen.get(number, 0) or self.changed_here(number):
             return False
@@ -236,7 +234,7 @@ class Tree:
         return known is None
 
     def _xattrs_appeared(self, before: Inode) -> None:
-        """An inode had extended attributes before, and has none, or the other way round."""
+        """Handle an inode that has gained its first extended attribute, or lost its last."""
         key = keys.numbered(records.XATTRS, before.number)
         if before.xattrs:
             self.tables.xattrs.drop_all(before.number)
@@ -251,42 +249,41 @@ class Tree:
             self.want(inode.number, names=True)
 
     def take_replaced(self) -> set[int]:
-        """Files of which the bytes here may be of an earlier version."""
+        """Return and reset the files whose cached data may be stale."""
         replaced, self.replaced = self.replaced, set()
         return replaced
 
     def take_guessed(self) -> set[int]:
-        """The directories whose names may not be those of their latest version."""
+        """Return and reset the directories whose entries may be stale."""
         guessed, self.guessed = self.guessed, set()
         return guessed
 
     def show_version(self, number: int, version: int, size: int, mtime_ns: int | None) -> bool:
-        """A file has the bytes of this data version until the servers say something about it again;
-        whether it had others."""
+        """Present a file at this data version until the next reply about it. Return whether its
+        version was different."""
         inode = self.inode(number)
         if inode is None or inode.data_version == version or self.changed_here(number):
             return False
         inode.data_version, inode.size = version, size
         inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
         self._seen.pop(number, None)
-        inode.change -= 1  # what the servers have said counts as news then
-        inode.ctime_ns -= 1  # this is no state that the servers had: see ``was_only_marked``
+        inode.change -= 1  # so that the next reply counts as newer
+        inode.ctime_ns -= 1  # the servers never had this state: see ``was_only_marked``
         self.tables.inodes.put(inode)
         return True
 
     def sent_as(self, number: int, version: int) -> int:
-        """The data version that the bytes of a file got on the servers which it had here at this
-        one; 0: they have not got them."""
+        """The remote data version that corresponds to a local one; 0: that version was not sent."""
         packed, known = self.kv.get(keys.numbered(records.SENT, number)), self.inode(number)
         if packed is None or known is None:
             return 0
         found: Any = unpack(packed)
-        # An earlier release did not store the second one: it counts as the present version.
+        # An earlier release did not store the remote version: assume the current one.
         here, there = found if isinstance(found, list) else (found, known.data_version)
         return there if here == version else 0
 
     def was_written_here(self, number: int, version: int) -> bool:
-        """Whether the servers' version of a file has, or will get, bytes from the offline log."""
+        """Whether the remote version of a file has, or will get, data from the offline log."""
         known = self.inode(number)
         if known is None or not known.links:
             return False
@@ -296,7 +293,7 @@ class Tree:
         return is_sent or known.data_version > records.LOCAL_VERSIONS
 
     def adopt(self, attributes: Attributes) -> None:
-        """No change of an inode is left that the servers do not know: they have it like this."""
+        """Adopt the remote attributes of an inode that has no unsent changes left."""
         known = self.inode(attributes.inode)
         self._seen.pop(attributes.inode, None)
         if known is not None:
@@ -314,32 +311,32 @@ class Tree:
         self.node(attributes)
 
     def _adopt_directory(self, known: Inode, attributes: Attributes) -> None:
-        """The attributes may be from before the last change of a name, and others may have changed
-        names as well. So the names stay as they are here until the servers say more."""
+        """Adopt a directory, but retain its local entries until the next reply. The attributes may
+        predate the last entry change, and other clients may have changed entries too."""
         number, was_complete = known.number, self.is_complete(known.number)
         self.guessed.add(number)
         self.node(replace(attributes, size=known.size or attributes.size))
         if was_complete:
             self.begin_names(number)
             self.want(number, names=True)
-        elif self.is_complete(number):  # it has no name that is known
+        elif self.is_complete(number):  # none of its entries is cached
             self.not_complete(number)
         if known.size != attributes.size:
             self._size_is(number, known.size)
 
     def _size_is(self, directory: int, names: int) -> None:
-        """A directory has so many names here. What the servers have said of it counts as news."""
+        """Set the local entry count of a directory, so that the next reply counts as newer."""
         inode = self.tables.inodes.require(directory)
         inode.size, inode.change = names, inode.change - 1
         self.tables.inodes.put(inode)
         self._seen.pop(directory, None)
 
     def target(self, link: int, target: bytes) -> None:
-        """The target of a symbolic link, which never changes."""
+        """Cache the target of a symbolic link, which never changes."""
         self.kv.put(keys.numbered(keys.INLINE, link), target)
 
     def all_xattrs(self, number: int, change: int, values: Mapping[bytes, bytes]) -> None:
-        """An inode had these extended attributes, and no others, at this ``change``."""
+        """Cache all extended attributes that an inode had at this ``change``."""
         inode = self.inode(number)
         if inode is not None and change >= inode.change:
             self._xattrs_are(inode, values, change)
@@ -347,7 +344,7 @@ class Tree:
     def _xattrs_are(self, inode: Inode, values: Mapping[bytes, bytes], change: int) -> None:
         number = inode.number
         if self.changed_here(number) or not inode.xattrs:
-            return  # its attributes say so
+            return  # the cached attributes take precedence
         self.tables.xattrs.drop_all(number)
         for name, value in values.items():
             self.kv.put(keys.named(keys.XATTR, number, name), value)
@@ -356,12 +353,12 @@ class Tree:
         self.kv.put(keys.numbered(records.XATTRS, number), pack(change))
 
     def begin_xattrs(self, inode: int) -> None:
-        """All extended attributes of an inode are known, as this machine has changed them."""
+        """Mark the extended attributes of an inode as complete after a local change."""
         self.kv.put(keys.numbered(records.XATTRS, inode), pack(NO_VERSION))
 
     def xattr(self, attributes: Attributes, name: bytes, value: bytes | None) -> None:
-        """This machine has set an extended attribute, or removed it, which led to these attributes.
-        The caller knows that no other one has changed with it; before it, one may have."""
+        """Record that this mount set or removed an extended attribute, resulting in ``attributes``.
+        That operation changed no other extended attribute, but an earlier one may have."""
         number, change = attributes.inode, attributes.change
         inode, known_at = self.inode(number), self._xattrs_at(number)
         if inode is None or inode.change != change or known_at is None:
@@ -372,10 +369,11 @@ class Tree:
             values[name] = value
         self._xattrs_are(inode, values, change if known_at == change - 1 else known_at)
 
-    # --- learning about names
+    # --- updating entries
 
     def names_are(self, *directories: tuple[Attributes, Mapping[bytes, Named | None]]) -> None:
-        """What some names stood for when their directories had these attributes; None: nothing."""
+        """Cache entries that were valid at the given directory attributes; None: a negative
+        entry."""
         found = [(one, self._news(one, names)) for one, names in directories]
         for directory, news in found:
             for name, (before, _) in news.items():
@@ -383,7 +381,7 @@ class Tree:
                     self._leave(directory.inode, name, before.inode)
         for directory, news in found:
             for name, (before, now) in news.items():
-                if now is not None:  # a name that gets another inode keeps its position
+                if now is not None:  # a replaced entry keeps its position
                     cookie = self._next_cookie(directory.inode) if before is None else before.cookie
                     self._enter(directory.inode, name, Dentry(now.inode, now.kind, cookie))
             self._learned(directory, len(news))
@@ -391,11 +389,11 @@ class Tree:
     def _news(
         self, directory: Attributes, names: Mapping[bytes, Named | None]
     ) -> dict[bytes, tuple[Dentry | None, Named | None]]:
-        """The names that stand for something else than was known, with both."""
+        """The entries that differ from the cache, each with its old and new value."""
         inode = self.inode(directory.inode)
         if inode is None or self.changed_here(inode.number):
             return {}
-        if inode.data_version != directory.data_version:  # a later reply was faster
+        if inode.data_version != directory.data_version:  # a newer reply arrived first
             for found in names.values():
                 if found is not None:
                     self.check_name(found.inode)
@@ -408,20 +406,20 @@ class Tree:
         return news
 
     def others_made(self, directory: int, name: bytes, attributes: Attributes) -> None:
-        """The servers have a name in a directory that was changed here, beside its other names."""
+        """Merge a remote entry into a directory that has local changes."""
         self.node(attributes)
         inode, found = self.inode(directory), self.inode(attributes.inode)
         if inode is None or found is None or self.tables.names.resolve(directory, name):
             return
         inode.size += 1
         inode.links += found.kind is Kind.DIRECTORY
-        inode.data_changed(inode.mtime_ns)  # who has listed it lists it again
+        inode.data_changed(inode.mtime_ns)  # invalidates cached listings
         self.tables.inodes.put(inode)
         self._enter(directory, name, Dentry(found.number, found.kind, self._next_cookie(directory)))
 
     def set_name(self, directory: int, name: bytes, number: int) -> None:
-        """Give a name to a known file, or free it (0), without a logged change: reintegration
-        corrects the tree."""
+        """Link a cached file to a name, or free the name (0), without logging a change.
+        Reintegration uses this to correct the tree."""
         before, inode = self.tables.names.resolve(directory, name), self.inode(directory)
         if before == number or inode is None:
             return
@@ -434,7 +432,7 @@ class Tree:
             self._enter(directory, name, Dentry(number, Kind.FILE, self._next_cookie(directory)))
 
     def _learned(self, directory: Attributes, news: int) -> None:
-        """So many names of a directory were new."""
+        """Update the completeness of a directory after ``news`` entries have changed."""
         number, version = directory.inode, directory.data_version
         if self.changed_here(number):
             return
@@ -445,14 +443,14 @@ class Tree:
             self.want(number, names=True)
 
     def _next_cookie(self, directory: int) -> int:
-        """A position behind all known names."""
+        """Allocate a cookie after all cached entries."""
         inode = self.tables.inodes.require(directory)
         inode.next_cookie += 1
         self.tables.inodes.put(inode)
         return inode.next_cookie - 1
 
     def all_names(self, directory: Attributes, names: Mapping[bytes, Dentry]) -> None:
-        """A directory had these names and no others when it had these attributes."""
+        """Cache the complete listing that a directory had at these attributes."""
         number = directory.inode
         inode = self.inode(number)
         if inode is None or self.changed_here(number):
@@ -474,7 +472,7 @@ class Tree:
             self.want(number, names=True)
 
     def is_empty(self, directory: int) -> None:
-        """Nothing is in a directory, whatever is known."""
+        """Make a directory empty, regardless of its cached entries."""
         inode = self.inode(directory)
         if inode is not None and inode.size:
             self.forget_names(directory)
@@ -483,12 +481,12 @@ class Tree:
             self.tables.inodes.put(inode)
 
     def not_complete(self, directory: int) -> None:
-        """A directory may have names that are not known."""
+        """Mark a directory as incomplete, and schedule a listing."""
         self.kv.delete(keys.numbered(records.COMPLETE, directory))
         self.want(directory, names=True)
 
     def begin_names(self, directory: int) -> None:
-        """All names of a directory are known, as this machine has changed or created it."""
+        """Mark a directory as complete after it was changed or created locally."""
         self._is_complete(directory, NO_VERSION)
 
     def _is_complete(self, directory: int, version: int) -> None:
@@ -500,7 +498,7 @@ class Tree:
         self.place_is(dentry.inode, directory, name)
 
     def _leave(self, directory: int, name: bytes, inode: int) -> None:
-        """A name does not stand for this inode any more."""
+        """Remove an entry if it refers to this inode."""
         self.kv.delete(_place_key(inode, directory, name))
         key = keys.named(keys.DENTRY, directory, name)
         packed = self.kv.get(key)
@@ -511,12 +509,12 @@ class Tree:
         self.check_name(inode)
 
     def check_name(self, inode: int) -> None:
-        """An inode without any known name is forgotten soon."""
+        """Schedule an inode for eviction if it has no cached entry."""
         if inode not in (ROOT, self.mounted) and next(self._places(inode), None) is None:
             self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
-        """A name was removed, at an unknown version of its directory."""
+        """Remove an entry that was deleted at an unknown version of its directory."""
         self._leave(directory, name, inode)
         if self.is_complete(directory):
             self.begin_names(directory)
@@ -527,17 +525,17 @@ class Tree:
             self._lost_name(*place, inode)
         self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
-    # --- what should be asked for
+    # --- pending refreshes
 
     def want(self, inode: int, *, names: bool = False) -> None:
-        """Something that goes with an inode is not known, or out of date. ``names``: all names of a
+        """Schedule a refresh of an inode's missing or stale metadata. ``names``: also list the
         directory, because it is in use."""
         key = keys.numbered(records.WANTED, inode)
         if names or self.kv.get(key) is None:
             self.kv.put(key, pack(names))
 
     def wanted(self, count: int) -> list[Wanted]:
-        """Some inodes of which more should be known."""
+        """At most ``count`` inodes that need a refresh."""
         found = []
         for key, packed in list(islice(self.kv.scan(records.WANTED), count)):
             inode, names = self.inode(keys.last_number(key)), bool(unpack(packed))
@@ -550,13 +548,13 @@ class Tree:
         return found
 
     def give_up(self, inode: int) -> None:
-        """What is wanted of an inode cannot be had."""
+        """Cancel the refresh of an inode."""
         self.kv.delete(keys.numbered(records.WANTED, inode))
 
-    # --- forgetting
+    # --- eviction
 
     def drop_nameless(self, count: int, is_open: Callable[[int], bool]) -> int:
-        """Forget some inodes that have no name any more; how many there were."""
+        """Evict at most ``count`` inodes that have no entry. Return how many were evicted."""
         dropped = 0
         for key, _ in list(islice(self.kv.scan(keys.ORPHAN), count)):
             number = keys.last_number(key)
@@ -571,7 +569,7 @@ class Tree:
         return dropped
 
     def _forget(self, number: int) -> None:
-        """Delete everything about an inode. What is in a directory loses its name."""
+        """Delete all records of an inode, including the entries of a directory."""
         self.forget_names(number)
         self._lost_all_names(number)
         self.tables.xattrs.drop_all(number)
@@ -583,14 +581,14 @@ class Tree:
         self._seen.pop(number, None)
 
     def forget_names(self, directory: int) -> None:
-        """Forget what is in a directory."""
+        """Evict the entries of a directory."""
         for listed in list(self.tables.names.listing(directory, 0)):
             self._leave(directory, listed.name, listed.inode)
         self.kv.delete(keys.numbered(records.COMPLETE, directory))
 
 
 def _inode(attributes: Attributes, known: Inode | None) -> Inode:
-    """The record of an inode. ``known``: the one before, for what no reply says."""
+    """Build an inode record. ``known``: the previous record, for fields that replies lack."""
     inode = Inode(
         attributes.inode,
         attributes.kind,
@@ -607,7 +605,7 @@ def _inode(attributes: Attributes, known: Inode | None) -> Inode:
         attributes.change,
         attributes.data_version,
         next_cookie=FIRST_COOKIE,
-        chunks=int(attributes.kind is Kind.FILE),  # the bytes are not in the inode here
+        chunks=int(attributes.kind is Kind.FILE),  # the local tree has no inline data
         xattrs=UNCOUNTED if attributes.has_xattrs else 0,
         caching=attributes.caching,
     )
@@ -627,5 +625,5 @@ def _place_key(inode: int, directory: int, name: bytes) -> bytes:
 
 
 def decoded(kind: type[Any], packed: bytes) -> Any:
-    """A record of this machine's own."""
+    """Decode a record of the local store."""
     return convert(kind, unpack(packed))

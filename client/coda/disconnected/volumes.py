@@ -20,7 +20,7 @@ from .tree import DEPTH_MAX, Tree
 
 
 def put_volume_roots(tree: Tree, roots: Iterable[int]) -> None:
-    """The servers have listed their volumes."""
+    """Store the volume roots that the servers have listed."""
     packed = pack(sorted(set(roots) - {ROOT}))
     if packed != tree.kv.get(records.VOLUME_ROOTS):
         tree.kv.put(records.VOLUME_ROOTS, packed)
@@ -82,8 +82,8 @@ class VolumeBoundaries:
             raise TideError(Code.CROSS_DEVICE, " and ".join(paths) + " are in different volumes")
 
     def _volume_of(self, directory: int, roots: set[int]) -> int:
-        """The root of its volume, or the mounted directory if nothing above that is known; 0: the
-        path of the directory is not known."""
+        """The root of a directory's volume, or the mounted directory if nothing above it is cached;
+        0: the path of the directory is unknown."""
         for _ in range(DEPTH_MAX):
             if directory == ROOT or directory in roots:
                 return directory

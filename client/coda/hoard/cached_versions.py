@@ -1,9 +1,9 @@
-"""Without servers, each file is shown as it is cached.
+"""Presents each file at its cached version while the mount is offline.
 
-Another client may have changed a file since its bytes were fetched. While the servers answer, the
-next open(2) fetches it again. When they cannot be reached any more, the earlier version is better
-than none. Then the file must have the size of these bytes, and the data version that they are of:
-so a change that is based on them is recognised as a conflict later.
+Another client may have changed a file since it was fetched. While connected, the next open(2)
+fetches it again. Offline, the older version is better than none. The file must then show the size
+and data version of the cached contents, so that a change based on them is later detected as a
+conflict.
 """
 
 from ...vfs.metadata import Metadata
@@ -12,16 +12,16 @@ from ..disconnected.tree import Tree
 
 
 class CachedVersions:
-    """Those of one mount."""
+    """The cached versions of one mount."""
 
     def __init__(self, tree: Tree, containers: Containers, metadata: Metadata) -> None:
         self._tree = tree
         self._containers = containers
         self._metadata = metadata
-        tree.replaced.update(containers.inodes())  # nobody knows when the last mount has ended
+        tree.replaced.update(containers.inodes())  # the last mount ended at an unknown time
 
     def show(self) -> None:
-        """This machine answers from now on."""
+        """Switch replaced files to their cached versions when emulation starts."""
         shown = []
         for inode in self._tree.take_replaced():
             container = self._containers.newest(inode)

@@ -1,11 +1,11 @@
-"""Hoarding: what people want to have on this machine when no server answers.
+"""Hoarding: keeps the files that the user has selected available offline.
 
-Kistler and Satyanarayanan (1992, section 4.3) have a list of paths with priorities, and a *hoard
-walk* (`walk.py`), which regularly fetches what is missing or out of date.
+Kistler and Satyanarayanan (1992, section 4.3) use a list of paths with priorities, and a *hoard
+walk* (`walk.py`), which periodically fetches what is missing or stale.
 
-What a walk finds within the hoard's share of the cache (`members.py`) is never evicted, not even on
-a full disk. Only a later, complete walk ends that protection. Priorities decide which files get the
-share.
+Files that a walk finds within the hoard's share of the cache (`members.py`) are never evicted, even
+on a full disk. Only a later, complete walk ends that protection. Priorities decide which files get
+the share.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from .walk import Walk, Walked
 log = logging.getLogger(__name__)
 
 HOARDED_PARTS = 3, 4
-"""The hoard takes so much of the cache. The rest is for other files."""
+"""The hoard's share of the cache, as a fraction. The rest is for other files."""
 
 
 def _untold(walked: Walked) -> None:
@@ -47,7 +47,7 @@ def _untold(walked: Walked) -> None:
 
 
 class Hoard:
-    """The list of a mount, and its walks. Implements ``Hoarded``."""
+    """The hoard list of a mount, and its walks. Implements ``Hoarded``."""
 
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers, vfs: Vfs
@@ -58,19 +58,20 @@ class Hoard:
         self._containers = containers
         self.refresher = Refresher(servers, local.tree, vfs)
         self._members: Members | None = None
-        """What the last complete walk has found; None before the first one."""
+        """The members that the last complete walk found; None before the first walk."""
         self._unfinished: Members | None = None
-        """What a later walk has found, which is running or was interrupted."""
+        """The members that a later, running or interrupted walk has found."""
         self._list_changed = trio.Event()
         self._walking = trio.Lock()
         self._changed = trio.Event()
         self._urgent = trio.Event()
-        """A hoarded name may lead to a new file, so that the cached one cannot be opened."""
+        """Set when a hoarded name may refer to a new file, so that the cached file is
+        unreachable."""
 
     # --- the list
 
     def add(self, path: str, priority: int, *, recursive: bool) -> None:
-        """Put a path on the list, or change its entry. It need not exist."""
+        """Add a path to the list, or update its entry. The path need not exist."""
         if not 1 <= priority <= HOARD_PRIORITY_MAX:
             raise TideError(
                 Code.INVALID, f"priority {priority}: it must be between 1 and {HOARD_PRIORITY_MAX}"
@@ -82,7 +83,7 @@ class Hoard:
         self._put([*others, HoardEntry(path, priority, recursive)])
 
     def remove(self, path: str) -> bool:
-        """Take a path off the list; whether it was there. What is cached stays for now."""
+        """Remove a path from the list, without evicting its files. Return whether it was listed."""
         before = self.all()
         after = [entry for entry in before if entry.path != _normal(path)]
         self._put(after)
@@ -112,19 +113,19 @@ class Hoard:
         return members is None or self.has(container.inode) or members.admits(container)
 
     def _adopt(self, walk: Walk) -> None:
-        """A walk is complete: files that it has not found can be evicted."""
+        """Adopt the result of a complete walk: files that it has not found can be evicted."""
         self._members, self._unfinished = walk.members, None
         self._containers.hoard_changed(self)
 
     async def _find_members(self) -> None:
-        """Apply the list to the known tree, without the servers."""
+        """Apply the list to the local tree, without contacting the servers."""
         async with self._walking:
             walk = self._new_walk(None, _untold)
             await walk.run(self.all())
             self._adopt(walk)
 
     async def _follow_list(self) -> None:
-        """Changes of the list take effect at once, also offline."""
+        """Apply changes of the list at once, even offline."""
         while True:
             await self._list_changed.wait()
             self._list_changed = trio.Event()
@@ -133,23 +134,23 @@ class Hoard:
     # --- walks
 
     async def walk(self, told: Callable[[Walked], None] = _untold) -> Walked:
-        """Fetch what is missing or out of date. ``told`` hears of the progress. DISCONNECTED when
-        this machine does not work with its servers."""
+        """Fetch what is missing or stale, reporting progress to ``told``. DISCONNECTED unless the
+        mount is connected."""
         async with self._walking:
             self._check_connected()
             walk = self._new_walk(self.refresher, told, fetches=True)
             self._unfinished = walk.members
             try:
                 walked = await self._compare(walk)
-                self._check_connected()  # else most of it has failed for that
+                self._check_connected()  # otherwise most failures are due to the disconnection
             except BaseException:
-                self._list_changed.set()  # what was fetched until now becomes a member
+                self._list_changed.set()  # files fetched so far become members
                 raise
             self._adopt(walk)
             return walked
 
     async def status(self, told: Callable[[Walked], None] = _untold) -> Walked:
-        """What would be missing if no server answered from now on. A connected mount compares names
+        """Report what would be missing if the mount went offline. A connected mount compares names
         and versions with the servers, and leaves fetching to the next walk."""
         if self._servers.state is State.CONNECTED:
             walk = self._new_walk(self.refresher, told)
@@ -164,12 +165,12 @@ class Hoard:
         return walked._replace(check=self._last_check())
 
     async def _compare(self, walk: Walk) -> Walked:
-        """Run a walk that asks the servers, and record its time if they have answered it all."""
+        """Run a walk that queries the servers, and record its time if all queries succeeded."""
         began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
         await self.refresher.catch_up()
         entries = self.all()
         walked = await walk.run(entries)
-        with suppress(TideError):  # ``UsedInodes`` asks again
+        with suppress(TideError):  # ``UsedInodes`` retries
             await self.refresher.volumes()
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
             return walked._replace(check=self._last_check())
@@ -177,7 +178,7 @@ class Hoard:
         self._journal.put(records.HOARD_CHECK, pack(check))
         try:
             self._journal.commit()
-        except TideError as error:  # the next commit has it, too
+        except TideError as error:  # the next commit includes it
             log.warning("the time of the hoard walk is not stored yet: %s", error)
         return walked._replace(check=check, is_current=True)
 
@@ -186,7 +187,7 @@ class Hoard:
         return HoardCheck() if packed is None else decoded(HoardCheck, packed)
 
     def age_ms(self, check: HoardCheck) -> int | None:
-        """None: there was no comparison, or the clock was set back since."""
+        """The age of a comparison; None if there was none, or the clock has been set back."""
         age_ns = self._servers.clock.wall_ns() - check.time_ns
         return age_ns // 1_000_000 if check.time_ns and age_ns >= 0 else None
 
@@ -205,15 +206,15 @@ class Hoard:
         share_bytes = self._containers.capacity_bytes * part // parts
         return Walk(self._tree, self._containers, refresher, share_bytes, told, fetches=fetches)
 
-    # --- by itself
+    # --- automatic walks
 
     def changed_elsewhere(self, inodes: list[int]) -> None:
-        """Others are about to change these inodes."""
+        """Schedule a walk if other clients are about to change hoarded inodes."""
         if any(map(self.has, inodes)):
             self._changed.set()
 
     async def run(self) -> None:
-        """Walk after each reconnection, some time after changes, and regularly, for ever."""
+        """Walk after each reconnection, some time after changes, and periodically, forever."""
         await self._find_members()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_list)
@@ -236,7 +237,7 @@ class Hoard:
 
     async def _wait_for_changes(self, pause: trio.CancelScope) -> None:
         await self._changed.wait()
-        with trio.move_on_after(HOARD_CHANGED_MS / 1000):  # there may be more
+        with trio.move_on_after(HOARD_CHANGED_MS / 1000):  # more changes may follow
             await self._urgent.wait()
         pause.cancel()
 
@@ -259,7 +260,7 @@ def open_hoard(
     vfs: Vfs,
     nursery: trio.Nursery,
 ) -> Hoard:
-    """The hoard of a mount, and everything else that prepares it for offline use."""
+    """Start the hoard of a mount, and the other tasks that prepare it for offline use."""
     hoard = Hoard(local, servers, containers, vfs)
     used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
     cached = CachedVersions(local.tree, containers, vfs.core.metadata)

@@ -25,7 +25,7 @@ class Members:
         return len(self.inodes) >= HOARDED_INODES_MAX
 
     def add(self, inode: int, size_bytes: int) -> bool:
-        """Add an inode if it fits; whether it did."""
+        """Add an inode if it fits. Return whether it was added."""
         if self.is_full or size_bytes > self.free_bytes:
             return False
         self.inodes.add(inode)
@@ -33,8 +33,8 @@ class Members:
         return True
 
     def admits(self, container: Container) -> bool:
-        """Whether a file is a member. A file that has got a hoarded path since the walk, as by a
-        save that renames, becomes one if it fits."""
+        """Whether a file is a member. A file that has moved to a hoarded path since the walk, as in
+        a save by rename, becomes a member if it fits."""
         inode = container.inode
         if inode in self.inodes:
             return True

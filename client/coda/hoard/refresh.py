@@ -1,7 +1,7 @@
-"""Fetches what goes with inodes: names, link targets, extended attributes, and bytes.
+"""Fetches directory entries, symlink targets, extended attributes and file data for offline use.
 
-All of it comes through the mount's own caches, and the tree of what is known here
-(`client/coda/disconnected/tree.py`) learns from the replies.
+All requests go through the mount's own caches, and the replies update the local tree
+(`client/coda/disconnected/tree.py`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RECENT = 65_536
 
 
 class Refresher:
-    """TideError when something cannot be had."""
+    """Fetches for one mount. The methods raise TideError when a fetch fails."""
 
     def __init__(self, servers: DisconnectableServers, tree: Tree, vfs: Vfs) -> None:
         self._servers = servers
@@ -50,24 +50,24 @@ class Refresher:
         self._servers.catch_up()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
-        """Whether the names of a directory and the attributes of these inodes are known as the
-        servers have them now."""
+        """Whether leases guarantee that a directory's entries and the inodes' attributes are
+        current."""
         return self._tree.is_listed(directory) and self._attributes.trusts_all(
             [directory.number, *inodes]
         )
 
     def recently_used(self) -> set[int]:
-        """The inodes that were used last."""
+        """The most recently used inodes."""
         return set(self._attributes.recent(RECENT))
 
     async def names(self, directory: int) -> None:
-        """List a directory. That brings the attributes of everything in it, too."""
+        """List a directory, which also fetches the attributes of its entries."""
         await self._vfs.core.directories.fetch_names(directory)
         self._servers.catch_up()
 
     async def volumes(self) -> None:
-        """Learn the roots of volumes, if a directory may be a new one. After a failure the next
-        call asks again."""
+        """Fetch the volume roots if a directory may be a new one. After a failure the next call
+        retries."""
         async with self._listing_volumes:
             if not self._tree.has_new_directories:
                 return
@@ -80,7 +80,7 @@ class Refresher:
             self._servers.catch_up()
 
     async def details(self, inode: KnownInode) -> None:
-        """The target of a symbolic link, and extended attributes."""
+        """Fetch the target of a symbolic link, and the extended attributes."""
         if inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
             await self._servers.call(ReadLink(inode.number))
             self._servers.catch_up()
@@ -88,7 +88,7 @@ class Refresher:
             await self._xattrs(inode.number)
 
     async def _xattrs(self, inode: int) -> None:
-        """All must be of one version."""
+        """Fetch all extended attributes at a single version."""
         for _ in range(ATTEMPTS):
             await self._metadata.fetch(inode)
             before = self._attributes.trusted(inode)
@@ -109,17 +109,17 @@ class Refresher:
                 self._servers.catch_up()
                 known = self._tree.inode(inode)
                 if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
-                    return  # the answers are those of this machine, which may be older
+                    return  # the replies were emulated, and may be stale
                 self._tree.all_xattrs(inode, change, values)
                 return
-        raise TideError(Code.BUSY, "others change it all the time")
+        raise TideError(Code.BUSY, "other clients keep changing it")
 
     async def small_files(self, inodes: list[int]) -> None:
-        """The bytes of small files, as far as they can be had at once."""
+        """Fetch the data of as many small files as one request returns."""
         asked = self._servers.start_exchange(GetContents(inodes))
         await then(asked, self._metadata.learn_contents)
 
     async def file(self, inode: int) -> None:
-        """The bytes of a file. This does not count as reading it."""
+        """Fetch the data of a file, without updating its atime."""
         opened = await settled(self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME))
         await settled(self._vfs.release(opened.handle))

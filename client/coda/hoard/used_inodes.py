@@ -1,9 +1,8 @@
-"""What people use works without servers as well, also if they have asked for nothing.
+"""Keeps recently used inodes available offline, even if they are not hoarded.
 
-Without servers, a name that is neither known to exist nor known to be absent is an error. So each
-directory in which something was looked up is listed soon after. Link targets and extended
-attributes are fetched as well, and the roots of volumes. And what this machine knows stays within
-bounds.
+Offline, looking up a name that is not known to exist or to be absent is an error. So each directory
+is listed soon after a lookup in it. Symlink targets, extended attributes and volume roots are
+fetched too. This module also limits the size of the local tree.
 """
 
 from __future__ import annotations
@@ -27,12 +26,12 @@ WANTED_AT_ONCE = 1_000
 FETCHED_AT_ONCE = 4
 DROPPED_AT_ONCE = 200
 PAUSES = 20
-"""A directory that others change all the time is listed again after so many times as long as that
-takes."""
+"""The pause before a frequently changing directory is listed again, as a multiple of the time that
+its listing took."""
 
 
 class UsedInodes:
-    """Those of one mount. ``is_hoarded``: an inode must stay known."""
+    """The used inodes of one mount. ``is_hoarded``: whether an inode must stay cached."""
 
     def __init__(
         self,
@@ -50,7 +49,7 @@ class UsedInodes:
         self._evict_after = 0.0
 
     async def run(self) -> None:
-        """For ever."""
+        """Fetch and evict periodically, forever."""
         while True:
             if self._servers.state is not State.DISCONNECTED:
                 await self._fetch_volumes()
@@ -66,7 +65,7 @@ class UsedInodes:
             log.debug("the roots of volumes are not known yet: %s", error)
 
     async def fetch_wanted(self) -> None:
-        """Ask for what is missing."""
+        """Fetch the missing or stale metadata."""
         now = trio.current_time()
         self._not_before = {one: time for one, time in self._not_before.items() if time > now}
         todo = [
@@ -95,10 +94,10 @@ class UsedInodes:
                 await self._refresher.details(one.inode)
         except TideError as error:
             if error.code is Code.NOT_CACHED:
-                return  # the servers were cut off
+                return  # the mount went offline
             log.debug("inode %d stays incomplete: %s", number, error)
             self._tree.give_up(number)
-            if error.code is Code.STALE_HANDLE:  # so a name of it is out of date
+            if error.code is Code.STALE_HANDLE:  # so an entry for it is stale
                 place = self._tree.place(number)
                 if place is not None:
                     self._tree.want(place[0], names=True)
@@ -106,7 +105,7 @@ class UsedInodes:
         self._not_before[number] = ended + PAUSES * (ended - began)
 
     async def drop(self) -> None:
-        """Forget what has no name any more, and what is used least if too much is known."""
+        """Evict unlinked inodes, and the least used ones if the tree is too large."""
         while self._tree.drop_nameless(DROPPED_AT_ONCE, self._servers.is_open):
             await trio.lowlevel.checkpoint()
         if self._tree.count > KNOWN_INODES_MAX and trio.current_time() >= self._evict_after:
@@ -115,7 +114,7 @@ class UsedInodes:
                 self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
 
     async def _evict(self) -> None:
-        """Forget the names in directories that were not used lately, from below. The directories
+        """Evict the entries of directories that were not used recently, bottom up. The directories
         themselves stay."""
         recent = self._refresher.recently_used()
         for directory in self._tree.complete():
@@ -131,7 +130,7 @@ class UsedInodes:
                 await trio.lowlevel.checkpoint()
 
     def _has_names(self, inodes: set[int]) -> bool:
-        """Whether there are known names in one of these directories."""
+        """Whether any of these directories has cached entries."""
         known = (self._tree.inode(inode) for inode in inodes)
         return any(
             one is not None

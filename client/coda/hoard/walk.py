@@ -1,8 +1,7 @@
-"""One hoard walk: goes over everything on the list, fetches what is missing, and says what is not
-here.
+"""One hoard walk: traverses the hoard list, fetches missing files and reports what is not cached.
 
-What has a higher priority comes first. When the hoard has taken its part of the cache, the rest
-stays away: so there is always room for other files, and walks do not undo each other's work.
+Higher priorities come first. Once the hoard has filled its share of the cache, the remaining files
+are skipped. This leaves space for other files, and prevents walks from undoing each other's work.
 """
 
 from __future__ import annotations
@@ -25,14 +24,15 @@ from .refresh import Refresher
 
 MISSING_MAX = 1_000
 AT_ONCE = 8
-"""So many directories and files are fetched side by side."""
+"""The number of directories and files that are fetched concurrently."""
 STEP = 500
-"""After so many inodes other tasks run."""
+"""The walk yields to other tasks after this many inodes."""
 
 
 class Walked(NamedTuple):
-    """What a walk has found so far. ``missing``: the first paths that are not here, each with a
-    reason. ``check``: the last comparison with the servers; ``is_current``: this walk made it."""
+    """The results of a walk so far. ``missing``: the first uncached paths, each with a reason.
+    ``check``: the last comparison with the servers. ``is_current``: this walk made that
+    comparison."""
 
     objects: int
     bytes: int
@@ -44,7 +44,7 @@ class Walked(NamedTuple):
 
 
 class _Item(NamedTuple):
-    """Something that has to be looked at. ``fetches``: a file whose bytes are missing."""
+    """An inode to visit. ``fetches``: a file whose data must be fetched."""
 
     inode: int
     path: str
@@ -53,8 +53,8 @@ class _Item(NamedTuple):
 
 
 class Walk:
-    """``refresher`` None: it asks the servers nothing. Otherwise it fetches names and attributes,
-    and with ``fetches`` also the bytes of files."""
+    """One walk. Without a ``refresher`` it sends no requests. Otherwise it fetches entries and
+    attributes, and with ``fetches`` also file data."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Walk:
         self._steps = 0
 
     async def run(self, entries: Iterable[HoardEntry]) -> Walked:
-        """The highest priority must come first."""
+        """Walk the entries, which must be sorted by descending priority."""
         for entry in entries:
             found = await self._resolve(entry.path)
             if found is None:
@@ -95,7 +95,7 @@ class Walk:
         return self.walked
 
     async def _work(self) -> None:
-        """Do what there is to do, until nobody can find more."""
+        """Process items until the queue is empty and no worker is busy."""
         while self._todo or self._busy:
             if not self._todo:
                 await self._waiting.park()
@@ -131,15 +131,15 @@ class Walk:
                 self.members.names.add((inode, name))
             found = self._tree.find(inode, name)
             if not found:
-                self._miss(path, "there is no such file" if found == 0 else "it is not known here")
+                self._miss(path, "there is no such file" if found == 0 else "it is not cached")
                 return None
             inode = found
         return inode
 
     async def _list(self, directory: int, path: str, names: Iterable[bytes]) -> None:
-        """Fetch the names in a directory, unless the servers have promised them and the inodes of
-        these ``names``. After a failure the walk goes on with the known names, so that their files
-        stay in the hoard."""
+        """Fetch the entries of a directory, unless leases cover them and the inodes of ``names``.
+        After a failure the walk continues with the cached entries, so that their files stay in the
+        hoard."""
         known = self._tree.inode(directory)
         if self._refresher is None or (known is not None and known.kind is not Kind.DIRECTORY):
             return
@@ -158,7 +158,7 @@ class Walk:
             return
         inode = self._tree.inode(item.inode)
         if inode is None:
-            self._miss(item.path, "it is not known here")
+            self._miss(item.path, "it is not cached")
         elif inode.kind is Kind.DIRECTORY:
             await self._visit_directory(inode, item)
         else:
@@ -172,7 +172,7 @@ class Walk:
         names = [name for name, _ in self._tree.names(number)] if item.recursive else []
         await self._list(number, item.path, names)
         if not self._tree.is_complete(number):
-            self._miss(item.path, "its names are not known here")
+            self._miss(item.path, "its entries are not cached")
         if not item.recursive:
             return
         self.members.directories.add(number)
@@ -181,7 +181,7 @@ class Walk:
             path = f"{item.path.rstrip('/')}/{os.fsdecode(name)}"
             inode = self._tree.inode(child)
             if inode is None:
-                self._miss(path, "it is not known here")
+                self._miss(path, "it is not cached")
             elif inode.kind is Kind.DIRECTORY:
                 self._todo.append(_Item(child, path, recursive=True))
             else:
@@ -192,7 +192,7 @@ class Walk:
     # --- fetching
 
     async def _add(self, found: Iterable[tuple[KnownInode, str]]) -> None:
-        """These belong to the hoard."""
+        """Add inodes to the hoard, and fetch or queue what they lack."""
         small: dict[int, _Item] = {}
         for inode, path in found:
             number = inode.number
@@ -204,7 +204,7 @@ class Walk:
             item = _Item(number, path, fetches=True)
             if not self._fetches:
                 is_older = self._count_if_outdated(number)
-                reason = "only an older version is here" if is_older else "it was not fetched yet"
+                reason = "only an older version is cached" if is_older else "it was not fetched yet"
                 self._miss(path, reason)
             elif inode.size <= INLINE_MAX_BYTES and self._containers.newest(number) is None:
                 small[number] = item
@@ -219,13 +219,13 @@ class Walk:
             except TideError as error:
                 self._miss(path, str(error))
         elif not self._tree.has_xattrs(inode):
-            self._miss(path, "its extended attributes are not known here")
+            self._miss(path, "its extended attributes are not cached")
         elif inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
-            self._miss(path, "its target is not known here")
+            self._miss(path, "its target is not cached")
 
     def _admit(self, inode: KnownInode, path: str) -> bool:
-        """Make an inode a member, if it fits; whether it did. Of a file that has outgrown the
-        hoard's share of the cache, the cached version stays."""
+        """Make an inode a member if it fits, and return whether it did. If a file has outgrown the
+        hoard's share of the cache, its cached version is retained."""
         if self.members.add(inode.number, _bytes(inode)):
             self._count(objects=1, size=_bytes(inode))
             return True
@@ -251,7 +251,7 @@ class Walk:
         )
 
     def _is_here(self, inode: KnownInode) -> bool:
-        """Whether a file can be read without servers, as they have it."""
+        """Whether the current version of a file is readable offline."""
         if inode.kind is not Kind.FILE or not inode.size:
             return True
         container = self._containers.newest(inode.number)
@@ -264,19 +264,19 @@ class Walk:
         return inode is None or self._is_here(inode)
 
     def _count_if_outdated(self, inode: int) -> bool:
-        """The current version of a file is not cached; whether an older one is."""
+        """Count a file whose current version is not cached. Return whether an older version is."""
         has_older = self._containers.newest(inode) is not None
         self.outdated += has_older
         return has_older
 
     async def _fetch_small(self, items: dict[int, _Item]) -> None:
-        """Many small files come with one request."""
+        """Fetch small files, many per request."""
         assert self._refresher is not None or not items
         numbers = list(items)
         for start in range(0, len(numbers), CONTENTS_MAX):
             batch = numbers[start : start + CONTENTS_MAX]
             if self._refresher is not None and len(batch) > 1:
-                with suppress(TideError):  # then each is asked for
+                with suppress(TideError):  # they are then fetched singly
                     await self._refresher.small_files(batch)
             for number in batch:
                 inode = self._tree.inode(number)
@@ -308,5 +308,5 @@ class Walk:
 
 
 def _bytes(inode: KnownInode) -> int:
-    """The room that a file takes; holes take none."""
+    """The space that a file takes; holes take none."""
     return min(inode.size, inode.stored_bytes) if inode.kind is Kind.FILE else 0

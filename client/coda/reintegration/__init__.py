@@ -1,1 +1,1 @@
-"""Reintegration: changes that were made without servers are carried out on them."""
+"""Reintegration: applies the offline log on the servers."""

@@ -1,7 +1,4 @@
-"""Three-way merge of attributes: as they were, as they are on the servers, as they are wanted here.
-
-Pure.
-"""
+"""Three-way merge of the base, remote and local attributes of an inode. Pure."""
 
 from typing import Any
 
@@ -16,11 +13,11 @@ _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the grou
 def merged(
     request: SetAttributes, before: Attributes, now: Attributes, time_ns: int
 ) -> tuple[SetAttributes | None, list[str]]:
-    """What is left to be set, None: nothing; and a sentence for each attribute that others have set
-    to something else.
+    """Return the request that remains to be sent (None: nothing), and a message for each attribute
+    that another client has set to a different value.
 
-    Theirs stays then. A time that others have changed is that of their change, and stays as well.
-    ``time_ns``: when the attributes were changed here.
+    The remote value wins such a conflict. A remotely changed timestamp is retained too, because it
+    dates the remote change. ``time_ns``: the time of the local change.
     """
     wanted: dict[str, Any] = {}
     conflicts = []
@@ -50,11 +47,12 @@ def merged(
 
 
 def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
-    """What is known of a file after a change of its other attributes. Changes of its bytes by
-    others stay unknown until they are merged.
+    """The attributes to record after a change that did not affect a file's data. Remote data
+    changes stay hidden until they are merged.
 
-    The servers never had this state. It is dated back, so that their next reply counts as news and
-    does not look like a mark (``was_only_marked``)."""
+    The servers never had this state. It is backdated, so that their next reply counts as newer and
+    does not look like a mark (``was_only_marked``).
+    """
     if now.data_version == before.data_version:
         return now
     return replace(
@@ -74,17 +72,17 @@ def changed_permissions(before: Attributes, now: Attributes) -> dict[str, int]:
 
 
 def at_version(now: Attributes, change: int, data_version: int) -> Attributes:
-    """An inode as a batch has left it, from attributes that may be newer."""
-    # A later change by others must not look like a mark: see ``was_only_marked``.
+    """The attributes of an inode right after a batch, derived from possibly newer attributes."""
+    # A later remote change must not look like a mark: see ``was_only_marked``.
     ctime_ns = now.ctime_ns - (now.change != change)
     return replace(now, ctime_ns=ctime_ns, change=change, data_version=data_version)
 
 
 def may_still_write(before: Attributes, now: Attributes) -> bool:
-    """Whether who could write before may do so now.
+    """Whether the user who could write at ``before`` can still write at ``now``.
 
-    The kernel checks permissions, not the servers, and the log does not say which user has made a
-    change. It is taken to be the first of owner, group and others who could write.
+    The kernel checks permissions, not the servers, and the log does not record which user made a
+    change. The user is assumed to be the first of owner, group and others with write permission.
     """
     if (before.mode, before.uid, before.gid) == (now.mode, now.uid, now.gid):
         return True

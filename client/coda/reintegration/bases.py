@@ -1,4 +1,4 @@
-"""The files on the servers from which a file that was written offline was probably made."""
+"""Finds the remote files from which a file that was written offline probably derives."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class LoggedBases:
     """Implements ``Bases`` for reintegration.
 
     A save that renames or removes the old file deletes its container, but the servers have the file
-    until that change is sent. The offline log names it.
+    until that change is sent. The offline log identifies it.
     """
 
     def __init__(self, local: Local, numbers: Numbers, containers: Containers) -> None:

@@ -1,22 +1,22 @@
-"""Sends runs of logged changes in batches: each is one entry of the metaservers' log.
+"""Sends runs of logged changes in batches, each of which is one entry of the operation log.
 
-A batch goes the way of a connected client's modification log (`fs/messages/modlog.py`). It is for
-changes of what nobody else has changed since. Others, and what the servers refuse, go one by one
+A batch uses the protocol of the write-back log (`fs/messages/modlog.py`). It carries changes of
+inodes that no other client has changed. All other changes, and refused ones, are sent singly
 (`merge.py`).
 
-1. The servers are asked for all inodes that the run is based on, with one request.
-2. Bytes of large files are written to files without a name, several at a time. Those of small files
-   go with the batch.
-3. All that will be changed is claimed (`claims.py`), and what will be removed or overwritten is
-   compared again.
-4. The journal notes, on stable storage, which changes are in which batch, and the batch is sent.
-5. The journal notes the outcome, in one commit.
+1. One request fetches the attributes of all inodes on which the run is based.
+2. Large files are uploaded concurrently to unnamed files. Small files are sent inline.
+3. Write leases are acquired on all affected inodes (`claims.py`), and the inodes that will be
+   removed or overwritten are compared again.
+4. The journal durably records which changes are in the batch, and the batch is sent.
+5. The journal records the outcome, in one commit.
 
-After an interruption between 4 and 5 the servers are asked what became of the batch. If they do not
-have it, its number is used up, so that it cannot arrive later. So each change happens once.
+After an interruption between steps 4 and 5, the outcome is queried. If the servers did not receive
+the batch, its number is consumed so that it cannot arrive later. Each change is thus applied
+exactly once.
 
-In a batch the bytes of a file and later changes of its permissions are together, so nobody can read
-the newest bytes by older permissions.
+The data of a file is in the same batch as later changes of its permissions, so the newest data is
+never readable under older permissions.
 """
 
 from __future__ import annotations
@@ -82,18 +82,17 @@ log = logging.getLogger(__name__)
 
 UPLOADS_AT_ONCE = 8
 UPLOADED_MAX_BYTES = 16 * MIB
-"""Bytes of large files for one batch."""
+"""The limit for the data of large files in one batch."""
 INLINE_FIRST_BYTES = 64 * KIB
 INLINE_MS = 1_000
-"""The bytes of small files in one batch may occupy the link for so long: keep-alives wait behind
-them."""
+"""The time for which the inline data of one batch may occupy the link, delaying keep-alives."""
 
 Settle = Callable[[Mapping[int, Base | None]], None]
-"""Called when the servers have all changes of inodes."""
+"""Called with the inodes whose changes have all been applied."""
 
 
 class Item(NamedTuple):
-    """One change in a run. ``container``: the bytes that it publishes."""
+    """One change in a run. ``container``: the data that it publishes."""
 
     number: int
     change: LoggedChange
@@ -106,7 +105,7 @@ Unit = list[Item]
 
 
 class Limits(Protocol):
-    """What must not be in an ordinary batch (`group_rules.py`)."""
+    """Restricts the contents of an ordinary batch (`group_rules.py`)."""
 
     def is_ordinary(self, number: int, change: LoggedChange) -> bool:
         """Whether a change may be in a batch."""
@@ -117,8 +116,7 @@ class Limits(Protocol):
         ...
 
     async def ordinary(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
-        """The first units, up to one that belongs to a group. ``now``: the inodes on the
-        servers."""
+        """The units before the first that belongs to a group. ``now``: the remote attributes."""
         ...
 
 
@@ -135,7 +133,7 @@ class Batches:
         settle: Settle,
         uploader: Uploader,
     ) -> None:
-        """``core``: a client that speaks with the servers only."""
+        """``core``: a client that talks directly to the servers."""
         self.limits: Limits | None = None
         self._sender = BatchSender(core.meta)
         self._claims = claims
@@ -149,20 +147,20 @@ class Batches:
         self._transfers = ResumingTransfers(core, uploader)
         self._stride = Stride(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
         self._contents: dict[int, tuple[int, bytes]] = {}
-        """By change: the size of the version that the batch publishes, and a small one's bytes."""
+        """By change: the size of the version that the batch publishes, and its data if inline."""
         self._there = Questions(core.meta)
         self._seen: dict[int, Attributes] = {}
-        """Each inode when it was compared."""
+        """The attributes of each inode when it was compared."""
         self._done = 0
         """How many changes have left the log."""
         self._alone: set[int] = set()
-        """Changes that must go one by one."""
+        """Changes that must be sent singly."""
         self._refused: set[int] = set()
         """Changes that were refused once."""
 
     async def send(self, is_due: Callable[[LoggedChange], bool]) -> int:
-        """Send the first changes that are due; how many have left the log. 0: the first one must go
-        alone, or is not due."""
+        """Send the first changes that are due. Return how many have left the log; 0: the first
+        change must be sent singly, or is not due."""
         before = self._done
         if await self.recover():
             return self._done - before
@@ -185,7 +183,7 @@ class Batches:
                 await self._transfers.drop(file)
         return self._done - before
 
-    # --- what can be sent together
+    # --- forming a batch
 
     def _next_units(self, is_due: Callable[[LoggedChange], bool]) -> list[Unit]:
         units: list[Unit] = []
@@ -209,9 +207,8 @@ class Batches:
         return self._without_gap(units)
 
     def _without_gap(self, units: list[Unit]) -> list[Unit]:
-        """As many units as possible after which nobody misses anything: a name that exists before
-        and after them, such as that of a file which an editor has written anew; or the bytes of a
-        new file."""
+        """The longest prefix that exposes no gap: neither a temporarily missing name, as when an
+        editor replaces a file, nor a new file without its data."""
         missing: set[tuple[int, bytes] | int] = set()
         end = 0
         for at, unit in enumerate(units, 1):
@@ -229,10 +226,11 @@ class Batches:
         return units[: end or len(units)]
 
     def _unit(self, number: int, change: LoggedChange, taken: set[int]) -> Unit | None:
-        """A change, and what must go with it unless it is ``taken`` by a unit before; None: it must
-        go alone."""
+        """A change, with the later changes that must accompany it and are not yet ``taken``; None:
+        the change must be sent singly."""
         request = request_of(change)
-        # A new file goes alone if its bytes must: then it gets its name only together with them.
+        # If the data of a new file is sent singly, so is its creation: the name then appears only
+        # together with the data.
         is_alone = not self._alone.isdisjoint((number, *self._log.trails.of(change.made).stores))
         if change.is_unclear or is_alone or not isinstance(request, LOGGED):
             return None
@@ -257,8 +255,8 @@ class Batches:
         return unit
 
     def _was_rewritten(self, inode: int) -> bool:
-        """Whether a large file was written again during its upload. Each of its changes stands for
-        the newest bytes, and only changes that go alone skip bytes that were sent already."""
+        """Whether a large file was written again during its upload. Each of its changes represents
+        the newest data, and only singly sent changes skip data that was already sent."""
         container = self._containers.newest(inode)
         if container is None or container.data.end <= INLINE_MAX_BYTES:
             return False
@@ -267,7 +265,7 @@ class Batches:
         return is_sent or len(self._log.trails.of(inode).stores) > 1
 
     async def _unchanged(self, units: list[Unit]) -> list[Unit]:
-        """The first of these units, up to one that others have interfered with."""
+        """The units before the first that conflicts with a remote change."""
         run = [item for unit in units for item in unit]
         made = {item.change.made for item in run} - {0}
         bases = {inode for item in run for inode in based_on(item)} - made
@@ -291,7 +289,7 @@ class Batches:
         return units
 
     async def _readable(self, units: list[Unit]) -> list[Unit]:
-        """The first of these units, up to one whose bytes are damaged on this machine's disk."""
+        """The units before the first whose data is damaged on the local disk."""
         for at, unit in enumerate(units):
             container = unit[0].container
             if container is None or container.verified:
@@ -302,7 +300,7 @@ class Batches:
         return units
 
     def _is_same(self, item: Item, made: set[int], now: Mapping[int, Attributes]) -> bool:
-        """Whether the inodes that a change is based on are as they were."""
+        """Whether the inodes on which a change is based are unchanged on the servers."""
         for inode in based_on(item):
             if inode in made:
                 continue
@@ -319,15 +317,15 @@ class Batches:
         return True
 
     def _is_here(self, inode: int) -> bool:
-        """Whether an inode has a name on this machine after all changes."""
+        """Whether an inode is still linked locally after all changes."""
         known = self._tree.inode(inode)
         return known is not None and known.links > 0
 
     def _must_look(
         self, item: Item, made: set[int], now: Mapping[int, Attributes], needed: set[int]
     ) -> bool:
-        """Whether a name that is replaced or ``needed`` may lead somewhere else by now: others have
-        changed its directory, maybe before this machine did and without its knowledge."""
+        """Whether a replaced or ``needed`` name must be looked up, because another client has
+        changed its directory, possibly unnoticed and before the local change."""
         is_replaced = isinstance(item.request, Rename) and item.change.displaced
         if not is_replaced and item.number not in needed:
             return False
@@ -341,7 +339,7 @@ class Batches:
         return there.data_version != version or not self._tree.was_listed(directory, version)
 
     async def _lost_names(self, run: Sequence[Item]) -> set[int]:
-        """Of changes that use a name, those for which it leads to something else by now."""
+        """The changes whose destination name now refers to a different inode."""
         lost: set[int] = set()
 
         async def look(item: Item) -> None:
@@ -354,16 +352,16 @@ class Batches:
         return lost
 
     def _known_near(self, inode: int, made: set[int]) -> int:
-        """An inode in the same volume that the servers know."""
+        """An inode in the same volume that exists on the servers."""
         while inode in made or self._numbers.is_only_here(inode):
             inode, _ = self._tree.place(inode) or (self._tree.top, b"")
         return inode
 
-    # --- bytes
+    # --- file data
 
     async def _upload(self, run: Sequence[Item], staged: dict[int, File]) -> None:
-        """Write the bytes of large files, each to a file without a name, and read those of small
-        ones. Applications may change the files meanwhile."""
+        """Upload each large file to an unnamed file, and read the small files. Applications may
+        change the files meanwhile."""
         made = {item.change.made for item in run} - {0}
         self._contents.clear()
 
@@ -384,7 +382,7 @@ class Batches:
             except TideError as error:
                 if error.code in UNREACHABLE:
                     raise
-                self._alone.add(item.number)  # it says why
+                self._alone.add(item.number)  # sending it singly reports the reason
 
         files = [item for item in run if item.container is not None]
         await each(upload, sorted(files, key=_is_large), UPLOADS_AT_ONCE)
@@ -415,7 +413,7 @@ class Batches:
                 return
             log.debug("the outcome of a batch is not known: %s", error)
             if not await self.recover() and error.code is not Code.SESSION_EXPIRED:
-                self._alone.update(sending.changes)  # they say why, each for itself
+                self._alone.update(sending.changes)  # sending them singly reports the reasons
         else:
             self._sender.answered(sending.log, sending.batch)
             await self._carried_out(sending, reply)
@@ -426,8 +424,9 @@ class Batches:
         requests: Sequence[Change[Any]],
         effect: SentGroup,
     ) -> bool:
-        """Send requests that have the ``effect`` of some changes, while the caller has claimed all
-        that they touch; whether the servers have applied them. LAYOUT_CHANGED: a claim was lost."""
+        """Send requests that have the ``effect`` of some changes. The caller holds write leases on
+        all affected inodes. Return whether the servers applied them. LAYOUT_CHANGED: a write lease
+        was lost."""
         await self._sender.reserve(0)
         time_ns = max(change.time_ns for change in changes.values())
         made = [Made(one.METHOD, list(as_sent(one)), time_ns) for one in requests]
@@ -449,8 +448,8 @@ class Batches:
         return not reply.refused
 
     async def _is_as_seen(self, inodes: Mapping[int, int]) -> bool:
-        """Whether nobody has changed these since they were compared. The servers do not check all
-        of that. ``inodes``: this machine's numbers, by those of the servers."""
+        """Whether inodes are unchanged since they were compared, which the servers do not fully
+        check. ``inodes`` maps remote to local numbers."""
         now = await self._there.attributes(inodes) if inodes else {}
         return all(
             inode in now and inode in self._seen and now[inode].change == self._seen[inode].change
@@ -460,7 +459,7 @@ class Batches:
     async def _packed(
         self, run: Sequence[Item], staged: Mapping[int, File], numbers: Mapping[int, int]
     ) -> tuple[list[Made], list[Buffer]]:
-        """The changes as they are sent, with the bytes of small files."""
+        """The changes in wire form, with the data of small files."""
 
         def there(inode: int) -> int:
             return numbers.get(inode) or self._numbers.there(inode)
@@ -497,8 +496,8 @@ class Batches:
     # --- the outcome
 
     async def recover(self) -> bool:
-        """Find out what became of a batch whose reply was lost, if there is one; whether all or a
-        part of it was carried out."""
+        """Determine the outcome of a batch in doubt, if there is one. Return whether it was
+        applied, fully or in part."""
         sending = self._log.sending
         if sending is None:
             return False
@@ -516,8 +515,8 @@ class Batches:
         return False
 
     async def _found(self, sending: Sending) -> bool:
-        """The servers have forgotten the log. The inodes that a batch has created prove that it was
-        carried out. Of the other changes nobody knows: see `unclear.py`."""
+        """Recover a batch whose log the servers have forgotten. The inodes that it created prove
+        that it was applied. Its other changes remain in doubt: see `unclear.py`."""
         here = {there: inode for inode, there in sending.made}
         found = await self._there.attributes(here)
         settled: dict[int, Base | None] = {}
@@ -535,7 +534,7 @@ class Batches:
         return bool(found)
 
     async def _carried_out(self, sending: Sending, reply: Reintegrated) -> None:
-        """The servers have executed a batch. All that follows from it is noted at once."""
+        """Record all effects of an executed batch atomically."""
         if sending.group is not None:
             await self._group_applied(sending, sending.group, reply)
             return
@@ -576,8 +575,8 @@ class Batches:
     async def _group_applied(
         self, sending: Sending, effect: SentGroup, reply: Reintegrated
     ) -> None:
-        """After a refusal the changes stay in the log: the rules for single changes find out what
-        is left to do, and why."""
+        """Record the outcome of a group. After a refusal its changes stay in the log, and the rules
+        for single changes determine what remains to be done."""
         settled: dict[int, Base | None] = {}
         if reply.refused:
             log.info("a group of changes is refused: %s", reply.refused[0].detail)
@@ -589,15 +588,15 @@ class Batches:
         self._finish(settled)
 
     def _without_others(self, now: Attributes, own: int) -> Attributes:
-        """What is known of an inode after a batch, in which it got ``own`` new data versions. If
-        others have changed its bytes or names as well, it keeps the old version: by that they are
-        found later."""
+        """The attributes to record after a batch that added ``own`` data versions to an inode. If
+        other clients have changed its data or entries too, the old version is retained, so that
+        their changes are detected later."""
         base = self._log.base(now.inode)
         if base is None or now.data_version == base.attributes.data_version + own:
             return now
         if now.kind is Kind.DIRECTORY:
             self._tree.not_complete(now.inode)
-            # The next answer of the servers counts as news then.
+            # So that the next reply counts as newer.
             return replace(now, change=now.change - 1, data_version=base.attributes.data_version)
         return with_old_bytes(now, base.attributes)
 
@@ -608,7 +607,7 @@ class Batches:
 
 
 def based_on(item: Item) -> set[int]:
-    """The inodes that must be as they were here when they were changed. Of directories only the
+    """The inodes that must be unchanged since the local change. For directories only the
     permissions matter."""
     request, change = item.request, item.change
     if isinstance(request, Publish | SetAttributes):
@@ -617,18 +616,18 @@ def based_on(item: Item) -> set[int]:
 
 
 def _name_used(request: Change[Any]) -> tuple[int, bytes]:
-    """The name that an inode gets by a change."""
+    """The directory entry that a change gives to its inode."""
     if isinstance(request, Rename):
         return request.new_parent, request.new_name
     return getattr(request, "parent", 0), getattr(request, "name", b"")
 
 
 def needed_names(run: Sequence[Item]) -> set[int]:
-    """The changes in a run that give a name on which later ones rely.
+    """The changes in a run that create a name on which later changes rely.
 
-    A refused change does not stop those behind it. If others have taken the name, one that replaces
-    what has it would replace theirs, because the servers do not compare that. And a file that has
-    got another name would lose its only one.
+    A refused change does not stop the rest of the batch. If another client has taken the name, a
+    later rename over it would replace that client's file, because the servers do not check the
+    destination. And a file that is unlinked after a refused link would lose its only name.
     """
     givers: dict[tuple[int, bytes], int] = {}
     links: dict[int, list[int]] = {}
@@ -651,9 +650,8 @@ def needed_names(run: Sequence[Item]) -> set[int]:
 def last_names(
     run: Sequence[Item], links: Mapping[int, int], is_here: Callable[[int], bool]
 ) -> set[int]:
-    """The changes in a run by which the servers would lose a file that this machine still has under
-    another name: others have removed that one. ``links``: how many names the servers have of an
-    inode."""
+    """The changes in a run that would delete a remote file which still has another local name,
+    because another client has removed that name. ``links``: the remote link counts."""
     left = dict(links)
     last: set[int] = set()
     for item in run:
@@ -672,8 +670,8 @@ def last_names(
 
 
 def own_versions(changes: Iterable[LoggedChange]) -> Counter[int]:
-    """How many data versions each inode gets by changes: one for new bytes, and one for each name
-    in a directory."""
+    """The number of data versions that the changes add to each inode: one per write, and one per
+    changed directory entry."""
     own: Counter[int] = Counter()
     for change in changes:
         request = request_of(change)
@@ -702,15 +700,14 @@ def _places(request: Change[Any]) -> tuple[tuple[int, bytes] | None, tuple[int, 
 
 
 def _touched_by(run: Sequence[Item]) -> set[int]:
-    """The inodes that a run changes, and that were there before."""
+    """The existing inodes that a run changes."""
     made = {item.change.made for item in run}
     return {one for item in run for one in inodes_of(item.change, item.request)} - made
 
 
 def _endangered_by(run: Sequence[Item]) -> set[int]:
-    """The inodes that lose a name in a run, or get other bytes, and were there before. If others
-    write one of them meanwhile, that would be lost; or if they remove it, what is written. And the
-    directories of names that are needed."""
+    """The existing inodes for which a concurrent remote change would lose data: those that the run
+    unlinks or overwrites, and the directories of needed names."""
     made = {item.change.made for item in run}
     lost = {item.change.target for item in run if isinstance(item.request, Unlink)}
     written = {item.request.inode for item in run if isinstance(item.request, Publish)}
@@ -737,8 +734,8 @@ def to_send(
     base: int = 0,
     payload_bytes: int = 0,
 ) -> Made:
-    """A change as the servers carry it out in a batch. ``there``: the servers' number of an inode,
-    or the one that it will have."""
+    """Convert a change for a batch. ``there`` returns the current or future remote number of an
+    inode."""
     request = renumbered(request, there)
     inode = 0
     if isinstance(request, MAKING):

@@ -1,12 +1,12 @@
-"""Exclusive promises, so that nobody changes an inode between a check and what depends on it.
+"""Holds write leases, so that no inode changes between a check and the change that depends on it.
 
-The metaservers check the version of a file when its bytes are replaced, but not when a name of it
-is removed or replaced. So this session claims all inodes of such a change
-(`fs/messages/leases.py`), looks at them, and sends the change while it has the claims.
+The metaservers check the version of a file when its data is replaced, but not when one of its names
+is removed or replaced. So the reintegration session acquires write leases on all inodes of such a
+change (`fs/messages/leases.py`), checks the inodes, and sends the change while it holds the leases.
 
-There is no deadlock. Whoever claims is asked for what it has already, and gives it up. Whoever
-looks gives it up after TIMEOUT_MS, and starts again. And a change that is under way waits for
-nobody, because all that it touches is claimed.
+This cannot deadlock. While the session acquires leases, it releases recalled ones at once. While it
+checks, it releases them after TIMEOUT_MS and starts again. A change in flight never waits, because
+all its inodes are leased.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from .questions import each
 R = TypeVar("R", bound=Message)
 
 TIMEOUT_MS = 500
-"""Others wait so long at most while this session looks at what it has claimed."""
+"""The longest time for which a recall waits while the session checks its inodes."""
 
 
 class Claims:
-    """Those of one session, which must accept promises. Implements ``SessionEvents``, in front of
-    who listened before."""
+    """The write leases of one session, which must accept leases. Implements ``SessionEvents``, and
+    forwards the events to the previous listener."""
 
     def __init__(self, meta: MetaServers) -> None:
         self._meta = meta
@@ -46,13 +46,13 @@ class Claims:
         self._in_use: frozenset[int] = frozenset()
         self._is_sending = False
         self._free = trio.Event()
-        """Set when nothing is in use any more."""
+        """Set when no lease is in use."""
         self._next = meta.listen(self)
 
     @asynccontextmanager
     async def on(self, inodes: Collection[int]) -> AsyncIterator[None]:
-        """Look at these inodes, then ``send`` a change of them. STALE_HANDLE when one does not
-        exist."""
+        """Hold write leases on inodes while the caller checks them and calls ``send``. STALE_HANDLE
+        if an inode does not exist."""
         while missing := sorted(set(inodes) - self._held):
             for start in range(0, len(missing), CONFIRMED_MAX):
                 await self._ask_free(missing[start : start + CONFIRMED_MAX])
@@ -65,7 +65,7 @@ class Claims:
             self._free.set()
 
     async def _ask_free(self, inodes: list[int]) -> None:
-        """Claim those of them that nobody else uses."""
+        """Acquire write leases on the inodes that no other client uses."""
 
         def learn(reply: Nodes) -> None:
             if reply.leased:
@@ -84,10 +84,10 @@ class Claims:
         await then(self._meta.start(Claim(inode)), learn)
 
     async def send(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R:
-        """Carry out a change of the inodes that are in use. LAYOUT_CHANGED: others have waited too
-        long for them, and may have changed them."""
+        """Send a change of the leased inodes. LAYOUT_CHANGED: a lease was released to another
+        client, which may have changed the inode."""
         if not self._held.issuperset(self._in_use):
-            raise TideError(Code.LAYOUT_CHANGED, "others use what is to be changed")
+            raise TideError(Code.LAYOUT_CHANGED, "another client uses the files to be changed")
         self._is_sending = True
         try:
             return await self._meta.call(request, payload)
@@ -97,7 +97,7 @@ class Claims:
     # --- SessionEvents
 
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """The claims end now, or when they are not in use any more."""
+        """Release the leases now, or when they are no longer in use."""
         rest = None if self._next is None else self._next.recalled(inodes)
         if self._in_use.isdisjoint(inodes):
             self._held.difference_update(inodes)
@@ -116,7 +116,7 @@ class Claims:
             await rest
 
     def claims(self) -> list[int]:
-        """A change that is under way needs its claims on the new connection, too."""
+        """The leases to reclaim on a new connection: those that a change in flight needs."""
         self._held.intersection_update(self._in_use if self._is_sending else ())
         rest = [] if self._next is None else self._next.claims()
         return [*rest, *(inode for inode in self._held if inode not in rest)]

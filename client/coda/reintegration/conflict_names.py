@@ -6,11 +6,11 @@ from ....fs.limits import NAME_MAX_BYTES
 def conflict_name(
     name: bytes, host: str, date: str, attempt: int, *, reserved: int = 0, is_ref: bool = False
 ) -> bytes:
-    """A name for this machine's version of a file: ``report (conflict, laptop 2026-12-21).txt``.
+    """A name for the local version of a file: ``report (conflict, laptop 2026-12-21).txt``.
 
-    ``attempt``, from 1 on, makes it another one. ``reserved``: the length of a suffix that must
-    still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no two
-    dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21-143005``.
+    Each ``attempt``, from 1 on, gives a different name. ``reserved``: the length of a suffix that
+    must still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no
+    two dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21-143005``.
     """
     stem, dot, suffix = name.rpartition(b".")
     if not stem or len(suffix) > 16:

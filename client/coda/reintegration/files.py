@@ -1,4 +1,4 @@
-"""Merges the bytes of files: what was written here, and what others have written or removed."""
+"""Reconciles local writes to files with remote writes and removals."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Files:
         numbers: Numbers,
         forget: Callable[[list[int]], None],
     ) -> None:
-        """``forget``: what the mount has cached of these inodes is out of date."""
+        """``forget`` invalidates the mount's cache of inodes."""
         self._forget = forget
         self._meta = meta
         self._remote = remote
@@ -45,23 +45,23 @@ class Files:
         self._log = log
         self._numbers = numbers
         self._contested: dict[tuple[int, bytes], str] = {}
-        """Names of files that others have changed, and that get another file here; with the common
-        ancestor of both, see ``Conflict.base``."""
+        """The names of remotely changed files that a local change gives to another file, each with
+        the common ancestor (see ``Conflict.base``)."""
 
     async def contest(self, place: tuple[int, bytes], inode: int) -> None:
-        """Others have changed the file that had a name, and a later change gives it to another
-        one."""
+        """Record that the file under a name has changed remotely, and that a later change gives the
+        name to another file."""
         self._contested[place] = await self.ancestor(inode)
 
     async def ancestor(self, inode: int) -> str:
-        """What a file had before it was changed or replaced here: see ``Conflict.base``."""
+        """The path of a file's contents before the local change: see ``Conflict.base``."""
         base = self._log.base(inode)
         return "" if base is None else await self._uploads.ancestor(inode, base.attributes)
 
     # --- new files
 
     async def create(self, request: Create, change: LoggedChange) -> None:
-        """The name appears with all bytes of the file."""
+        """Create a file, so that its name appears together with all its data."""
         inode, place = change.made, (request.parent, request.name)
         home = await self._places.home(request.parent)
 
@@ -69,9 +69,9 @@ class Files:
 
         async def is_same(there: Attributes) -> bool:
             if sent is not None and there.inode == sent.attributes.inode:
-                return True  # the answer was lost
+                return True  # the reply was lost
             if there.kind is Kind.FILE and not (there.size or request.exclusive):
-                return True  # open(2) would have opened it, and there are no bytes to lose
+                return True  # open(2) would have opened it, and there is no data to lose
             return await self._is_equal(inode, there)
 
         made = await self._places.made(
@@ -98,8 +98,8 @@ class Files:
     async def _make(
         self, inode: int, request: Create, home: int, name: bytes, *, is_copy: bool = False
     ) -> Attributes:
-        """Make a file with the bytes of this machine. ``is_copy``: of one that the servers had, so
-        no later change brings its extended attributes."""
+        """Create a remote file with the local data. ``is_copy``: the file is a copy of an existing
+        one, so no later change sends its extended attributes."""
         if self._uploads.has(inode):
             unnamed = CreateUnnamed(
                 home, request.mode, request.uid, request.gid, request.umask, linkable=True
@@ -125,10 +125,11 @@ class Files:
         known = self._tree.inode(inode)
         return self._places.now_ns if known is None else known.mtime_ns
 
-    # --- new bytes
+    # --- new data
 
     async def publish(self, request: Publish, change: LoggedChange) -> None:
-        """Others may replace the file between the check and the publication: LAYOUT_CHANGED."""
+        """Publish the local data of a file. LAYOUT_CHANGED if another client replaces the file
+        between the check and the publication."""
         inode = request.inode
         if not self._uploads.has(inode):
             self._note_missing(inode)
@@ -138,7 +139,7 @@ class Files:
             await self.revive(inode, *self._places.place(inode))
             return
         if self._uploads.is_sent(inode):
-            return  # with an earlier change; what others have done since was done to these bytes
+            return  # by an earlier change; later remote changes are based on this data
         before = self._places.before(inode, now)
         if before.data_version == now.data_version:
             await self._replace(inode, before, now)
@@ -157,12 +158,12 @@ class Files:
         if known is not None:
             self._places.may_be_sent(inode, before.size, known.size - before.size)
         published = await self._uploads.publish(inode, now, self._mtime_ns(inode))
-        if not published.links:  # others have removed it just then
+        if not published.links:  # another client has just removed it
             raise TideError(Code.STALE_HANDLE, f"inode {inode}")
         self._places.learn(inode, published, bytes_too=True)
 
     def _note_missing(self, inode: int) -> None:
-        """There are no bytes: the file was removed since, unless they were lost."""
+        """Handle a file without local data: it has since been removed, or its data was lost."""
         known = self._tree.inode(inode)
         if known is None or not known.links:
             return
@@ -171,9 +172,9 @@ class Files:
             self._places.report(Why.REFUSED, self._places.place(inode), lost)
 
     async def append(self, inode: int, there: Attributes, old: int) -> Attributes | None:
-        """Merge what both have appended to a file, if they have done nothing else. The version on
-        the servers that later changes are based on; None: they have done more. ``old``: the inode
-        that the file had before, 0: there was none."""
+        """Merge local and remote appends to a file. Return the remote version on which later
+        changes are based; None if either side did more than append. ``old``: the previous inode of
+        the file; 0: none."""
         known, base = self._tree.inode(inode), self._log.base(old)
         if known is None or not old:
             return None
@@ -194,24 +195,24 @@ class Files:
             known.size = merged.attributes.size
             self._tree.tables.inodes.put(known)
             self._places.learn(inode, merged.attributes, bytes_too=True)
-            self._forget([inode])  # at once: the new bytes must not be read with the old size
+            self._forget([inode])  # at once: the new data must not be read with the old size
             return merged.attributes
-        return there  # a later change brings the rest
+        return there  # a later change sends the rest
 
-    # --- both versions
+    # --- conflict copies
 
     async def _copy(self, inode: int, why: Why, detail: str) -> None:
-        """Put this machine's version of a file beside that of the others. Later changes go there,
-        too."""
+        """Store the local version of a file beside the remote one, and redirect later changes to
+        it."""
         theirs, base = self._numbers.there(inode), await self.ancestor(inode)
         place = self._places.place(inode)
         ours = await self._place_beside(inode, *place)
-        self._numbers.add(self._log.next_inode(), theirs)  # two files have two numbers here, too
+        self._numbers.add(self._log.next_inode(), theirs)  # two files need two local numbers
         self._places.report(why, place, detail, ours=ours, base=base)
 
     async def back_up(self, inode: int, parent: int, name: bytes) -> bool:
-        """Create a file with this machine's version of a file that stays with others; whether the
-        version is cached and the name was free."""
+        """Create a file with the local version of a file whose remote version stays in place.
+        Return whether the version was cached and the name was free."""
         if not self._uploads.has(inode):
             return False
         there = await self._remote.lookup(await self._places.home(parent), name)
@@ -223,8 +224,8 @@ class Files:
         return True
 
     async def revive(self, inode: int, parent: int, name: bytes) -> None:
-        """Others have removed a file that was changed here: it stays, under its name if that is
-        free. The same for a file whose creation the servers have refused before."""
+        """Recreate a locally changed file that was removed remotely, or whose creation was refused.
+        The file gets its own name if that is free."""
         base, was_refused = await self.ancestor(inode), self._numbers.is_only_here(inode)
         ours, place = await self._place_beside(inode, parent, name), (parent, name)
         if was_refused:
@@ -237,7 +238,7 @@ class Files:
             self._places.report(Why.UPDATE_UPDATE, place, CHANGED_TOO, ours=ours, base=base)
 
     async def _place_beside(self, inode: int, parent: int, name: bytes) -> Made | None:
-        """This machine's version on the servers; None: others have the same under the name."""
+        """Store the local version on the servers; None if the name already has equal contents."""
         known = self._tree.inode(inode)
         assert known is not None, "it was changed here"
         home = await self._places.home(parent)
@@ -259,12 +260,12 @@ class Files:
 
 
 async def copy_xattrs(meta: MetaServers, tree: Tree, inode: int, there: int) -> None:
-    """Give a new file on the servers the extended attributes of a file of this machine."""
+    """Copy the extended attributes of a local file to a new remote file."""
     for name, value in [*tree.tables.xattrs.of(inode)]:
         try:
             await meta.call(SetXattr(there, name, value, 0))
         except TideError as error:
-            if error.code is not Code.NOT_PERMITTED:  # a limited machine cannot set all
+            if error.code is not Code.NOT_PERMITTED:  # limited access cannot set all of them
                 raise
 
 

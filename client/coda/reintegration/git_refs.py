@@ -1,10 +1,10 @@
 """Keeps the commits of both sides reachable when a side has packed its Git references.
 
-A reference in a file of its own needs nothing special: its conflict copy is a valid reference. But
-`git gc` moves references into the file ``packed-refs``, and a file of the same name hides the entry
-there (gitrepository-layout(5)). So the two sides may change one reference in different files, and
-a conflict copy of ``packed-refs`` is invisible to Git. Before the first reference is sent, each
-reference at risk gets a file of its own again, which changes nothing for Git.
+A loose reference needs no special handling: its conflict copy is a valid reference. But `git gc`
+moves references into the file ``packed-refs``, and a loose file of the same name hides the packed
+entry (gitrepository-layout(5)). So the two sides may change one reference in different files, and
+Git ignores a conflict copy of ``packed-refs``. Before the first reference is sent, each reference
+at risk is unpacked to a loose file, which changes nothing for Git.
 """
 
 from __future__ import annotations
@@ -62,8 +62,7 @@ class GitReferences:
         """The result of ``git_directory_of``, by directory."""
 
     def at_risk(self, change: LoggedChange) -> int:
-        """The Git directory whose references a change concerns, if it is not protected yet; or
-        0."""
+        """The unprotected Git directory whose references a change affects; 0: none."""
         for directory, name in places_of(request_of(change)):
             if directory not in self._found:
                 self._found[directory] = git_directory_of(self._tree, directory)
@@ -118,7 +117,8 @@ class GitReferences:
                 )
 
     def _keep_their_file(self, inode: int) -> None:
-        """Withdraw the removal of a file that Git has only packed here: it is no conflict."""
+        """Withdraw the removal of a reference that Git has only packed locally: it is not a
+        conflict."""
         for number in list(self._log.trails.of(inode).own):
             change = self._log.change(number)
             request = request_of(change)
@@ -126,7 +126,7 @@ class GitReferences:
                 self._tree.not_complete(request.parent)
                 self._settle(self._log.done(number, change))
 
-    # --- this machine
+    # --- local side
 
     def _loose(self, directory: int, path: Name) -> list[tuple[Name, int]]:
         """The files below a directory."""
@@ -155,7 +155,7 @@ class GitReferences:
             self._containers.leave(container)
 
     async def _read_base(self, inode: int) -> bytes:
-        """The contents of a file before this machine changed it; empty if they were not kept."""
+        """The contents of a file before the local change; empty if they are not stored."""
         base, ancestors = self._log.base(inode), self._containers.ancestors
         if base is None or ancestors is None:
             return b""
@@ -165,7 +165,7 @@ class GitReferences:
     async def _create_ours(
         self, git: int, name: Name, value: bytes, packed: Collection[Name], *, is_conflict: bool
     ) -> None:
-        """Create a reference at the end of the log, behind the objects that it needs. ``packed``:
+        """Create a reference at the end of the log, after the objects that it needs. ``packed``:
         the packed references of both sides."""
         like, directory = self._tree.tables.inodes.require(git), git
         owner = like.uid, like.gid
@@ -204,7 +204,7 @@ class GitReferences:
             detail = "others have changed it as well"
             self._places.report(Why.UPDATE_UPDATE, place, detail, theirs=theirs, logged=last)
 
-    # --- the servers
+    # --- remote side
 
     async def _lookup(self, git: int, name: Name) -> Attributes | None:
         found = await self._remote.lookup(self._numbers.there(git), name[0])
@@ -219,7 +219,7 @@ class GitReferences:
         return b"".join(await self._core.reader.fetch(file, 0, min(there.size, READ_MAX_BYTES)))
 
     async def _create_theirs(self, git: int, name: Name, value: bytes) -> None:
-        """Give a packed reference on the servers a file of its own."""
+        """Create a loose file for a packed remote reference."""
         like, meta = self._tree.tables.inodes.require(git), self._core.meta
         directory, owner = self._numbers.there(git), (like.uid, like.gid)
         for part in name[:-1]:

@@ -21,8 +21,8 @@ async def note_applied(
     effect: SentGroup,
     reply: Reintegrated,
 ) -> dict[int, Base | None]:
-    """Take the changes of the group out of the log. The inodes that have no other change, as the
-    servers have them. The caller commits."""
+    """Remove the changes of the group from the log. Return the bases of the inodes that have no
+    further changes. The caller commits."""
     log, tree = local.log, local.tree
     versions = {there: (change, data_version) for there, change, data_version in reply.versions}
     now = await questions.attributes({there: there for there in versions})
@@ -39,7 +39,7 @@ async def note_applied(
         if earlier != inode and numbers.there(earlier) == there:
             numbers.add(
                 earlier, earlier
-            )  # the new file takes the place of the one that it replaced
+            )  # the new file takes over the number of the file that it replaced
         numbers.add(inode, there)
     changes = {number: log.change(number) for number in sending.changes}
     lost = {inode for change in changes.values() for inode in (change.target, change.displaced)}
@@ -63,7 +63,8 @@ async def note_applied(
 
 
 def _note_lost_name(local: Local, inode: int, now: Attributes | None) -> None:
-    """A file has lost a name. ``now``: its attributes on the servers, if it still exists."""
+    """Update the base of a file that has lost a name. ``now``: its remote attributes, if it
+    exists."""
     base, known = local.log.base(inode), local.tree.inode(inode)
     if base is not None and now is not None:
         local.log.rebase(with_old_bytes(replace(now, inode=inode), base.attributes))

@@ -1,12 +1,12 @@
-"""Decides what becomes of saves and file sets (`groups.py`).
+"""Decides how saves and file sets (`groups.py`) are reintegrated.
 
-| group | on the servers | outcome |
+| group | remote state | outcome |
 |---|---|---|
-| save | unchanged | in an ordinary batch; as a group if that cannot be all or nothing |
+| save | unchanged | in an ordinary batch; as a group if that batch would not be atomic |
 | save | the file was moved | the moved file gets the new contents |
-| save | any other change | the rules for single changes keep both versions |
+| save | any other change | the rules for single changes preserve both versions |
 | file set | unchanged | as a group |
-| file set | any file changed | two sets: this machine's gets a conflict name |
+| file set | any file changed | two sets: the local one gets a conflict name |
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class GroupRules:
         self._withdrawals = withdrawals
         self._waits_for_space = SPACE_TIMEOUT_S
         self._alone: set[int] = set()
-        """Changes of groups that go by the rules for single changes."""
+        """Changes of groups that fall back to the rules for single changes."""
 
     # --- ordinary batches
 
@@ -80,18 +80,19 @@ class GroupRules:
         return number in self._alone or self.set_of(change) is None
 
     def directories(self, run: Sequence[Item]) -> set[int]:
-        """The directories in which others may have created companions."""
+        """The directories in which other clients may have created companions."""
         return {directory for directory, _ in self._their_sets.places(one.change for one in run)}
 
     async def ordinary(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
-        """The longest beginning of a run that may be an ordinary batch."""
+        """The longest prefix of a run that may be an ordinary batch."""
         await self._their_sets.find(self._their_sets.places(one[0].change for one in units), now)
         plain = takewhile(lambda unit: self.is_ordinary(unit[0].number, unit[0].change), units)
         return await self._whole_saves(await self._before_risky_rename(list(plain)), now)
 
     async def _before_risky_rename(self, units: list[Unit]) -> list[Unit]:
-        """The units before the first rename that replaces a file by one whose bytes, in the same
-        batch, a quota may refuse. That is no group if the servers have both files already."""
+        """The units before the first rename that replaces a file with one whose data, in the same
+        batch, a quota may refuse. Such a rename is not a group if both files already exist on the
+        servers."""
         written: set[int] = set()
         for at, (item, *_) in enumerate(units):
             request, change = item.request, item.change
@@ -104,8 +105,8 @@ class GroupRules:
         return units
 
     async def _whole_saves(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
-        """The longest beginning of a run in which no save can fail half-way. ``now``: the files
-        that the run replaces, on the servers."""
+        """The longest prefix of a run in which no save can fail half-way. ``now``: the remote
+        attributes of the files that the run replaces."""
         saves = [
             (at, item, save)
             for at, unit in enumerate(units)
@@ -124,8 +125,7 @@ class GroupRules:
         return units[:end]
 
     async def _is_affected(self, save: Group, now: Mapping[int, Attributes]) -> bool:
-        """Whether others have taken the name from a file that was saved, or changed its
-        permissions."""
+        """Whether another client has moved or removed a saved file, or changed its permissions."""
         for directory, name in save.replaced:
             old = save.before[directory, name]
             base, there = self._log.base(old), now.get(old)
@@ -141,7 +141,7 @@ class GroupRules:
     # --- the first change of the log
 
     async def send_first(self) -> bool:
-        """Deal with the group of the first change; False: the change is to be sent alone."""
+        """Handle the group of the first change. Return False if the change must be sent singly."""
         number, change = next(self._log.all())
         self._places.now_ns = change.time_ns
         if git := self._git.at_risk(change):
@@ -189,7 +189,7 @@ class GroupRules:
         return self._send_save(group) if files is None else self._send_set(group, files)
 
     def _has_homes(self, group: Group) -> bool:
-        """Whether the servers know all directories of a group."""
+        """Whether all directories of a group exist on the servers."""
         return not any(self._numbers.is_only_here(directory) for directory, _ in group.after)
 
     # --- saves
@@ -208,8 +208,8 @@ class GroupRules:
         return self._sender.is_possible(plan) and await self._sender.send(plan, {})
 
     def _with_their_permissions(self, plan: Plan) -> Plan:
-        """A new file gets the permissions that others have given to the file that it replaces. Its
-        logged attributes would undo that, so they become a part of the group."""
+        """Give a new file the permissions that another client set on the file that it replaces. Its
+        logged attribute changes would undo that, so they become part of the group."""
         group, permissions = plan.group, {}
         changes: dict[int, LoggedChange] = {}
         for place in group.replaced:
@@ -228,8 +228,8 @@ class GroupRules:
         return plan._replace(group=group, permissions=permissions)
 
     async def _follow(self, group: Group, found: Found, place: Place) -> bool:
-        """If others have moved the file that was saved, treat the save like a write in place. A
-        backup that the save has left, under the file's name with a suffix, becomes a new file."""
+        """If another client has moved the saved file, treat the save as a write in place. A backup
+        that the save has left, under the file's name with a suffix, becomes a new file."""
         old, new = group.before[place], group.after[place]
         backups = [one for one, inode in group.after.items() if inode == old]
         if found[place] is not None or any(not one[1].startswith(place[1]) for one in backups):
@@ -272,8 +272,8 @@ class GroupRules:
             return self._sender.is_possible(plan) and await self._sender.send(plan, copies)
 
     async def _differs(self, group: Group, files: FileSet, found: Found) -> bool:
-        """Whether others have changed a set. A companion that both sides have removed is no
-        difference, nor is a file to which both have written the same bytes."""
+        """Whether a set has changed remotely. A companion that both sides have removed does not
+        count, nor does a file to which both have written the same data."""
         for place, inode in group.before.items():
             is_removed = found[place] is None and inode not in group.after.values()
             if is_removed and place != files.main:
@@ -286,8 +286,8 @@ class GroupRules:
         return False
 
     async def check_open(self, files: FileSet, now_ns: int) -> None:
-        """A program has a set open that others may have changed. Its next write would mix the two
-        versions, so the set is forked at once."""
+        """Fork an open set at once if it has changed remotely, because the program's next write
+        would mix the two versions."""
         group = self._set_group(files)
         if group is None or not self._has_homes(group):
             return
@@ -297,14 +297,15 @@ class GroupRules:
             await self._fork(group, files, found)
 
     async def _fork(self, group: Group, files: FileSet, found: Found) -> bool:
-        """False: neither side has a companion, so the main file is an ordinary file."""
+        """Fork a set. Return False if neither side has a companion, so that the main file is an
+        ordinary file."""
         if not any(group.before[one] or group.after[one] or found[one] for one in files.companions):
             return False
         name = files.name
         if any(found[place] for place in files.places):
             name = await self._free_name(files)
         await self._sender.verify(group)
-        newest = self._set_group(files)  # programs have gone on meanwhile
+        newest = self._set_group(files)  # programs may have changed it meanwhile
         if newest is not None:
             self._withdrawals.fork(files, newest, found, name)
         return newest is not None
@@ -321,13 +322,13 @@ class GroupRules:
 
 
 def _up_to_unclear(group: Group) -> list[int]:
-    """The changes of a save that go alone. If the servers have applied a change whose reply was
-    lost, the changes after it are a save of their own."""
+    """The changes of a save that are sent singly: up to the last change in doubt. If the servers
+    have applied that change, the following changes form a separate save."""
     unclear = [number for number, change in group.changes.items() if change.is_unclear]
     return [number for number in group.changes if not unclear or number <= unclear[-1]]
 
 
 def _frees_name(item: Item) -> bool:
-    """Whether a save begins by taking the name from the old file. One that begins with a temporary
-    file may be split anywhere."""
+    """Whether a save begins by freeing the name of the old file. A save that begins with a
+    temporary file may be split anywhere."""
     return place_freed_by(item.request) is not None

@@ -1,9 +1,9 @@
-"""Applies a group (`groups.py`) on the servers, all of it or nothing.
+"""Applies a group (`groups.py`) on the servers atomically.
 
-1. The contents of each new or changed file are written to a file without a name. A quota or a full
+1. The contents of each new or changed file are written to an unnamed file. A quota or a full
    cluster refuses the group at this step, before any name has changed.
-2. The directories and files are claimed, and compared once more.
-3. One batch, which is one entry of the metaservers' log, links, moves, removes and publishes.
+2. Write leases are acquired on the directories and files, which are then compared again.
+3. One batch, which is one entry of the operation log, links, moves, removes and publishes.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ from .resuming import ResumingTransfers, Uploader
 from .upload import Uploads
 
 Found = dict[Place, Attributes | None]
-"""What has each name on the servers."""
+"""The remote inode of each directory entry."""
 
 
 class Plan(NamedTuple):
-    """How a group is applied. ``found``: the names on the servers, as they must stay until then.
-    ``targets``: for each inode of this machine, the file on the servers that gets its contents in
-    place. ``linked``: the inodes that become new files."""
+    """How a group is applied. ``found``: the remote entries, which must not change until then.
+    ``targets``: for each local inode, the remote file that gets its contents in place. ``linked``:
+    the inodes that become new files."""
 
     group: Group
     found: Found
@@ -103,7 +103,7 @@ class GroupSender:
         return found
 
     def base(self, inode: int) -> Attributes | None:
-        """The version of a file on the servers that this machine has worked with."""
+        """The remote version of a file on which the local work is based."""
         base, known = self._log.base(inode), self._tree.inode(inode)
         if base is not None or known is None:
             return None if base is None else base.attributes
@@ -112,8 +112,8 @@ class GroupSender:
         return replace(known.attributes(), data_version=version if is_older else known.data_version)
 
     def is_unchanged(self, inode: int, now: Attributes | None) -> bool:
-        """Whether ``now`` is this inode with the contents of its base; for 0, whether it is
-        nothing."""
+        """Whether ``now`` is this inode with the contents of its base; for inode 0, whether it is
+        None."""
         if not inode or now is None:
             return not inode and now is None
         base = self.base(inode)
@@ -122,8 +122,8 @@ class GroupSender:
         return now.data_version == base.data_version or was_only_marked(base, now)
 
     async def is_stored(self, inode: int, now: Attributes | None) -> bool:
-        """Whether ``now`` is this inode with the bytes that this machine has written. A power loss
-        can make a mount forget that it has stored them."""
+        """Whether ``now`` is this inode with the locally written data. After a power loss, a mount
+        may have no record that it sent the data."""
         if now is None or now.inode != self._numbers.there(inode):
             return False
         is_written = self._uploads.has(inode) and self._is_written(inode)
@@ -143,8 +143,8 @@ class GroupSender:
         return self._log.stores(inode) or bool(self._containers.changed(inode))
 
     def is_possible(self, plan: Plan) -> bool:
-        """Whether the contents are in the cache, nobody has revoked the permission to write, and
-        no file would lose its last name that has another name on this machine."""
+        """Whether a plan can be applied: the contents are cached, write permission has not been
+        revoked, and no file that has another local name would lose its last remote name."""
         for place, inode in plan.group.before.items():
             known, now = self._tree.inode(inode), plan.found.get(place)
             is_removed = (
@@ -160,8 +160,8 @@ class GroupSender:
         return all(base is None or may_still_write(base, now) for base, now in bases)
 
     async def verify(self, group: Group) -> None:
-        """Check the files of a group that an earlier mount has cached. The cache deletes an
-        unchecked file when it is released."""
+        """Verify the files of a group that an earlier mount has cached. The cache deletes an
+        unverified file when it is released."""
         for inode in group.after.values():
             container = self._containers.newest(inode)
             if container is not None and not (container.changed or container.verified):
@@ -175,8 +175,9 @@ class GroupSender:
 
     @asynccontextmanager
     async def copies(self, group: Group) -> AsyncIterator[dict[int, Container]]:
-        """Frozen views of the written files of a group, all of one instant: the caller has not
-        yielded since it has made the group. LAYOUT_CHANGED: one of the files is being published."""
+        """Frozen views of the written files of a group, all of one instant. The caller must not
+        have yielded since it built the group. LAYOUT_CHANGED: one of the files is being
+        published."""
         inodes = [one for one in group.after.values() if one and self._is_written(one)]
         found = [one for one in map(self._containers.newest, inodes) if one is not None]
         async with self._uploader.frozen_together(found) as views:
@@ -184,13 +185,13 @@ class GroupSender:
                 async with container.still:
                     is_sound = container.changed or container.verified
                     if not (is_sound or await self._containers.verify(container)):
-                        raise TideError(Code.CORRUPT, "the bytes on this machine")
+                        raise TideError(Code.CORRUPT, "the cached data")
             yield {view.inode: view for view in views}
 
     async def send(self, plan: Plan, copies: Mapping[int, Container]) -> bool:
-        """Apply a group whose changes are handed out; whether the servers have accepted it.
-        ``copies``: contents that stand in for the newest ones. LAYOUT_CHANGED: the plan is out of
-        date."""
+        """Apply a group whose changes are frozen in the log. Return whether the servers accepted
+        it. ``copies``: contents to send instead of the newest. LAYOUT_CHANGED: the plan is
+        stale."""
         group = plan.group
         homes = {one: await self._places.home(one) for one in {place[0] for place in group.after}}
         place_of = {inode: place for place, inode in group.after.items() if inode}
@@ -207,11 +208,12 @@ class GroupSender:
             used = [*plan.found.values(), *plan.targets.values(), *staged.values()]
             async with self._claims.on({*homes.values(), *(one.inode for one in used if one)}):
                 if _versions(await self.look(list(plan.found))) != _versions(plan.found):
-                    raise TideError(Code.LAYOUT_CHANGED, "others have changed a file of the group")
+                    raise TideError(Code.LAYOUT_CHANGED, "a file of the group changed remotely")
                 return await self._batches.send_group(group.changes, requests, effect)
 
     def _unnamed(self, plan: Plan, inode: int, home: int, now: Attributes | None) -> CreateUnnamed:
-        """The staging file. Its bytes count for the owner of the file that gets them."""
+        """The request for a staging file. Its data is charged to the owner of the destination
+        file."""
         known = self._tree.inode(inode)
         if known is None:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed")
@@ -279,7 +281,7 @@ class GroupSender:
         return requests, SentGroup(files, list(names.items()))
 
     def _in_place(self, inode: int, now: Attributes, staged: Attributes) -> list[Change[Any]]:
-        """New contents for a file, which nobody may read by its old permissions."""
+        """The requests that replace a file's contents without exposing them under its old mode."""
         requests: list[Change[Any]] = [
             Publish(now.inode, staged.inode, staged.size, staged.mtime_ns, now.data_version)
         ]

@@ -1,7 +1,7 @@
-"""Groups: logged changes that the servers must apply together or not at all. Pure.
+"""Groups: logged changes that the servers must apply atomically. Pure.
 
-A group is described by its effect: the inode of each name before its first change, and after its
-last one. How a program got from one state to the other makes no difference. There are two kinds:
+A group is described by its effect: the inode of each name before the first change and after the
+last. The intermediate steps do not matter. There are two kinds:
 
 - A *save* gives the name of a file to a new file.
 - A *file set* (`client/coda/disconnected/file_sets.py`) has all changes of a database and its
@@ -21,12 +21,12 @@ from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
 
 SAVE_CHANGES_MAX = 32
-"""More changes that depend on each other are a reorganisation, and are sent in their order."""
+"""More interdependent changes than this are a reorganisation, and are sent in log order."""
 
 
 class Group(NamedTuple):
-    """``before`` and ``after``: the inode of each name, or 0. ``changes``: those of names and of
-    contents, by number, in order. Changes of attributes are not part of a group."""
+    """``before`` and ``after``: the inode of each name, or 0. ``changes``: the changes of entries
+    and contents, by number, in order. Attribute changes are not part of a group."""
 
     before: dict[Place, int]
     after: dict[Place, int]
@@ -45,8 +45,8 @@ class Group(NamedTuple):
 
 
 def group_at(log: ChangeLog, tree: Tree, places: Iterable[Place], limit: int = 0) -> Group | None:
-    """All changes that concern these names, the inodes that had them, and their other names. None:
-    there are more than ``limit``."""
+    """The group of all changes that affect these entries, their inodes, and the other entries of
+    those inodes. None if there are more than ``limit`` changes."""
     before: dict[Place, int] = {}
     after: dict[Place, int] = {}
     changes: dict[int, LoggedChange] = {}
@@ -119,7 +119,7 @@ def save_of(log: ChangeLog, tree: Tree, change: LoggedChange, request: Change[An
         return None
     requests = map(request_of, group.changes.values())
     if any(map(log.is_renamed, requests)) or any(map(_may_be_applied, group.changes.values())):
-        return None  # the rules for single changes have begun with it
+        return None  # the rules for single changes have already handled part of it
     return group
 
 
@@ -152,15 +152,14 @@ def is_simple(group: Group, tree: Tree) -> bool:
 
 
 def _places_by_inode(names: dict[Place, int]) -> dict[int, Place] | None:
-    """None: an inode has several names."""
+    """Map each inode to its entry; None if an inode has several."""
     used = [(inode, place) for place, inode in names.items() if inode]
     found = dict(used)
     return found if len(found) == len(used) else None
 
 
 def moves(group: Group) -> list[tuple[Place, Place]] | None:
-    """The renames of a group, in an order in which each new name is free. None: they are a
-    cycle."""
+    """The renames of a group, in an order in which each new name is free; None for a cycle."""
     new = {inode: place for place, inode in group.after.items() if inode}
     left = {
         place: new[inode]

@@ -1,17 +1,19 @@
-"""Carries out one logged change on the servers, whatever others have done meanwhile.
+"""Applies one logged change on the servers, and resolves conflicts with remote changes.
 
-A change is based on what the servers had when this machine was cut off. If they have the same now,
-it is carried out as it was made. Otherwise these rules apply, by the versions of inodes, never by
+A change is based on the remote state at the time of disconnection. If that state is unchanged, the
+change is applied as it was made. Otherwise these rules apply, based on inode versions and never on
 clocks:
 
-- What is already as the change would make it needs no change. So a change whose reply was lost does
-  no harm when it is carried out again.
-- Directories merge: two that were made under one name are one.
-- A removal gives way to any other change.
-- Else both versions stay: the servers' where it is, and this machine's beside it under a telling
-  name. The list of conflicts (`client/coda/disconnected/conflicts.py`) has an entry.
+- A change whose effect already exists is skipped. So repeating a change whose reply was lost is
+  harmless.
+- Two directories that were created under one name are merged.
+- A removal yields to any other change.
+- In all other cases both versions are preserved: the remote one in place, and the local one beside
+  it under a conflict name. The conflict list (`client/coda/disconnected/conflicts.py`) gets an
+  entry.
 
-`docs/semantics.md` has the table. This file has the rules for names, `files.py` those for bytes.
+`docs/semantics.md` has the table. This file has the rules for directory entries; `files.py` has
+those for file data.
 """
 
 from __future__ import annotations
@@ -57,13 +59,13 @@ from .remote import UNREACHABLE, Remote
 from .upload import Uploads
 
 ATTEMPTS_MAX = 12
-"""A change that others thwart so often in a row is put on the list."""
+"""A change that loses a race with other clients this many times in a row becomes a conflict."""
 PAUSE_MS = 5
-"""Before the second attempt; each further pause is twice as long."""
+"""The pause before the second attempt; each further pause is twice as long."""
 
 SPACE_TIMEOUT_S = 30
-"""So long changes wait for room on the servers. There may be more soon: deleted files give theirs
-back late, and a chunkserver may be about to return."""
+"""How long changes wait for space on the servers. Space may appear soon: deleted files are
+reclaimed late, and a chunkserver may be about to return."""
 
 OUTDATED = frozenset(
     {
@@ -71,12 +73,12 @@ OUTDATED = frozenset(
         *(Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY),
     }
 )
-"""Others have changed what was just looked at: look again."""
+"""Errors that mean that another client has changed what was just checked: check again."""
 ANOTHER_NAME = "removed its other names"
 
 
 class Merger:
-    """Carries out changes in their order."""
+    """Applies changes one by one, in log order."""
 
     def __init__(
         self,
@@ -88,8 +90,7 @@ class Merger:
         host: str,
         forget: Callable[[list[int]], None],
     ) -> None:
-        """``meta``: the servers themselves, who know their own numbers only. ``forget``: see
-        ``Files``."""
+        """``meta``: the real servers, which use remote inode numbers. ``forget``: see ``Files``."""
         self._meta = meta
         self._uploads = uploads
         self._tree = tree = local.tree
@@ -105,7 +106,7 @@ class Merger:
         self._refusals = Refusals(self._remote, claims, uploads, self._places, local, numbers)
         self._waits_for_space = SPACE_TIMEOUT_S
         self._left: set[int] = set()
-        """Files that stay with others, though they were moved here."""
+        """Files that were moved locally, but stay in place on the servers."""
         self._rules: dict[type[Change[Any]], Callable[[Any, LoggedChange], Awaitable[None]]] = {
             Create: self._create,
             MakeDirectory: self._make_directory,
@@ -121,8 +122,8 @@ class Merger:
         }
 
     async def carry_out(self, change: LoggedChange) -> bool:
-        """Carry out a change, or put it on the list of conflicts; False: the servers have refused
-        it. TideError: it must be tried again."""
+        """Apply a change, or record a conflict. Return False if the servers refused it. After a
+        TideError the change must be retried."""
         request = request_of(change)
         self._places.now_ns = change.time_ns
         if await self._refusals.follows_refusal(request, change):
@@ -176,7 +177,8 @@ class Merger:
         change: LoggedChange,
         is_same: Callable[[Attributes], Awaitable[bool]],
     ) -> None:
-        """Make an inode without bytes. ``is_same``: whether one that others have made will do."""
+        """Create an inode that has no data. ``is_same``: whether an existing inode is
+        equivalent."""
         home = await self._places.home(request.parent)
 
         async def make(name: bytes) -> Attributes:
@@ -200,7 +202,7 @@ class Merger:
         if inode is None:
             await self._revive(request.inode, request.parent, request.name)
             return
-        # A version that the servers have raised by themselves is known by the unchanged ctime.
+        # An unchanged ctime shows that the servers incremented the version themselves.
         self._places.before(request.inode, inode)
         home = await self._places.home(request.parent)
 
@@ -217,10 +219,10 @@ class Merger:
         self._places.learn(request.inode, made.attributes)
 
     async def _revive(self, inode: int, parent: int, name: bytes) -> None:
-        """Others have removed what got another name here."""
+        """Handle an inode that got a new name locally and was removed remotely."""
         known = self._tree.inode(inode)
         if known is None or not known.links:
-            return  # it was removed here, too
+            return  # it was removed locally, too
         if known.kind is Kind.FILE and self._uploads.has(inode):
             await self._files.revive(inode, parent, name)
         elif known.kind is Kind.DIRECTORY:
@@ -238,7 +240,7 @@ class Merger:
         place = request.parent, request.name
         directory = await self._remote.attributes(request.parent)
         if directory is None:
-            return  # others have removed it with all that was in it
+            return  # another client has removed the whole directory
         name = self._log.name_there(*place)
         there = await self._remote.lookup(directory.inode, name)
         if there is None or there.inode != self._numbers.there(change.target):
@@ -259,8 +261,8 @@ class Merger:
         self._places.learn(change.target, reply.attributes)
 
     def _is_loss(self, inode: int, now: Attributes) -> bool:
-        """Whether something would be lost with one more name: bytes that others have written, or
-        all of a file that has another name here, which others have removed."""
+        """Whether removing one more name would lose data: remote writes, or a whole file whose
+        other local name was removed remotely."""
         is_changed = now.kind is not Kind.DIRECTORY and self._is_changed(inode, now)  # see _link
         if now.kind is Kind.DIRECTORY or now.links > 1:
             return False
@@ -271,7 +273,7 @@ class Merger:
         return self._places.before(inode, now).data_version != now.data_version
 
     async def _check_leads(self, directory: int, name: bytes, expected: Attributes) -> None:
-        """NO_ENTRY if a name does not lead to the same inode any more."""
+        """Raise NO_ENTRY if a name no longer refers to the expected inode."""
         there = await self._remote.lookup(directory, name)
         if there is None or there.inode != expected.inode:
             raise TideError(Code.NO_ENTRY, f"{name!r} in directory {directory}")
@@ -279,10 +281,10 @@ class Merger:
     async def _note_elsewhere(
         self, request: Unlink | RemoveDirectory, change: LoggedChange, there: Attributes | None
     ) -> None:
-        """What was removed here has another place on the servers, or none."""
+        """Handle a local removal whose inode was moved or removed remotely."""
         if there is not None:
             if self._tree.find(request.parent, request.name) == self._numbers.here(there.inode):
-                return  # a later change, which the servers have already, has put it there
+                return  # a later change, which is already applied, has put it there
             detail = "it was removed here, and others have put something else there: it stays"
             await self._note_stays((request.parent, request.name), detail, change.target, there)
             return
@@ -300,9 +302,9 @@ class Merger:
     async def _note_stays(
         self, place: tuple[int, bytes], detail: str, removed: int, there: Attributes
     ) -> None:
-        """What has a name stays there, though it was ``removed`` here. If a later change gives the
-        name to another file, that one is in conflict with it: so programs save files."""
-        # The directory lacks the name here, and later changes must not rely on that.
+        """Leave a remote entry in place although it was ``removed`` locally. If a later change
+        gives the name to another file, as in a save, that file conflicts with the remote one."""
+        # The local directory lacks the name, and later changes must not rely on that.
         self._tree.not_complete(place[0])
         if self._is_used_later(place):
             await self._files.contest(place, removed)
@@ -310,13 +312,13 @@ class Merger:
             self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=there)
 
     def _is_used_later(self, place: tuple[int, bytes]) -> bool:
-        """Whether a change in the log makes this name."""
+        """Whether a change in the log creates this name."""
         changes = map(self._log.change, self._log.trails.at(place))
         return any(place == _new_place(request_of(change)) for change in changes)
 
     def _is_reordered(self, place: tuple[int, bytes], inode: int) -> bool:
-        """Whether a file keeps some name, and its old name goes to another file that the servers
-        had already. That is no save."""
+        """Whether a file stays linked while its old name goes to another existing remote file. That
+        is not a save."""
         known, other = self._tree.inode(inode), self._tree.find(*place) or 0
         is_old = self._numbers.there(other) == other and not self._numbers.is_only_here(other)
         return bool(other) and is_old and known is not None and known.links > 0
@@ -376,8 +378,8 @@ class Merger:
     async def _leave_in_place(
         self, request: Rename, change: LoggedChange, moved: Attributes
     ) -> bool:
-        """Whether a file that others have written keeps its old name, because the rename belongs to
-        a save or a removal. A backup that was kept becomes a file of its own."""
+        """Whether a remotely written file keeps its old name, because the rename is part of a save
+        or a removal. A retained backup becomes a separate file."""
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
         inode, known = change.target, self._tree.inode(change.target)
         has_name = known is not None and known.links > 0
@@ -415,9 +417,9 @@ class Merger:
             if there.kind is not Kind.FILE or moved.kind is not Kind.FILE:
                 return False
             if moved.size and not self._uploads.has(change.target):
-                return False  # its bytes are not on this machine: they cannot be compared
+                return False  # its data is not cached, so it cannot be compared
             if self._is_changed(change.target, moved):
-                return False  # others have written bytes that are nowhere else
+                return False  # it has remote writes that exist nowhere else
             if await self._uploads.is_equal(change.target, there):
                 return True
             appended = await self._files.append(change.target, there, change.displaced)
@@ -426,7 +428,7 @@ class Merger:
         is_contested = displaced is not None and change.displaced
         base = await self._files.ancestor(change.displaced) if is_contested else ""
         made = await self._places.made(new[0], home, new[1], send, is_same)
-        if not made.is_new:  # nothing is left to be moved
+        if not made.is_new:  # nothing remains to be moved
             async with self._claims.on((source, moved.inode)):
                 await self._check_leads(source, name, moved)
                 reply = await self._claims.send(Unlink(source, name))
@@ -451,7 +453,7 @@ class Merger:
         name: bytes,
         displaced: Attributes | None = None,
     ) -> Attributes:
-        """Move something to a name that is free, or in place of ``displaced``."""
+        """Rename an inode to a free name, or over ``displaced``."""
         old = request.parent, request.name
         old_name = self._log.name_there(*old)
         flags = request.flags & RenameFlags.WHITEOUT
@@ -480,7 +482,7 @@ class Merger:
         return reply.attributes
 
     def _may_replace(self, change: LoggedChange, there: Attributes) -> bool:
-        """Whether what has the new name is what this machine has replaced, unchanged."""
+        """Whether the destination is the inode that the local rename replaced, and is unchanged."""
         if not change.displaced or there.inode != self._numbers.there(change.displaced):
             return False
         return not self._is_loss(change.displaced, there)
@@ -488,7 +490,7 @@ class Merger:
     async def _exchange(
         self, request: Rename, change: LoggedChange, source: int, home: int
     ) -> None:
-        """Both names must lead to what they led to here."""
+        """Exchange two entries, if both still refer to the same inodes as they did locally."""
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
         names = self._log.name_there(*old), self._log.name_there(*new)
         other = self._numbers.there(change.displaced)
@@ -509,10 +511,10 @@ class Merger:
             self._places.learn(change.displaced, reply.displaced, old)
 
     async def _note_not_moved(self, request: Rename, change: LoggedChange) -> None:
-        """What was moved here does not have its old name on the servers."""
+        """Handle a local rename whose inode does not have its old name on the servers."""
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
         if change.target in self._left:
-            return  # a backup of the version that others have replaced
+            return  # a backup of the version that another client has replaced
         now = await self._remote.attributes(change.target)
         if now is None:
             if self._is_used_later(old):
@@ -533,7 +535,7 @@ class Merger:
                     await self._places.were_done(request.new_parent)
                 if change.displaced:
                     await self._places.lost_name(change.displaced)
-                return  # it is where it should be
+                return  # it is already at the destination
         detail = f"it was moved to {self._places.path(*new)} here, and others have moved it, too"
         self._places.report(Why.MOVED, old, detail, theirs=now)
 
@@ -559,7 +561,7 @@ class Merger:
             self._places.report(Why.UPDATE_UPDATE, place, "; ".join(conflicts) + ": theirs stay")
 
     def _note_no_attributes(self, inode: int) -> None:
-        """Others have removed what got other attributes here."""
+        """Handle a local attribute change of an inode that was removed remotely."""
         known = self._tree.inode(inode)
         if known is None or not known.links or inode in self._left:
             return
@@ -597,7 +599,7 @@ class Merger:
 
 
 def _new_place(request: Change[Any]) -> tuple[int, bytes] | None:
-    """The name that a change makes."""
+    """The directory entry that a change creates."""
     if isinstance(request, Rename):
         return request.new_parent, request.new_name
     if isinstance(request, Create | MakeDirectory | MakeSymlink | Link):

@@ -17,7 +17,7 @@ from .questions import Questions
 
 
 class OpenFileReview:
-    """The review of one mount."""
+    """Reviews the open files of one mount."""
 
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers
@@ -27,7 +27,7 @@ class OpenFileReview:
         self._containers = containers
         self._reviewed: set[int] = set()
         self._state = servers.changed
-        """Stands for the state of the connection in which they were reviewed."""
+        """Identifies the connectivity state in which the files were reviewed."""
 
     def pending(self) -> dict[int, FileSet | None]:
         """The open files that need a review, each with its set if a companion is open."""

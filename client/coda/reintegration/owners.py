@@ -1,7 +1,7 @@
-"""Creates inodes on the servers with an owner that this machine may give them.
+"""Creates inodes on the servers with an owner that this machine is allowed to assign.
 
-A conflict copy, or a directory that is created again, keeps the owner of the original. A machine
-that is limited to one user may create only that user's inodes, and does not know who that is.
+A conflict copy, or a recreated directory, keeps the owner of the original. A machine that is
+limited to one user may create only that user's inodes, and does not know the user's ID.
 """
 
 import stat
@@ -18,15 +18,15 @@ R = TypeVar("R", bound=Message)
 
 
 async def create_inode(meta: MetaServers, request: Change[R]) -> R:
-    """The reply to a request that creates an inode, or to the same one for the user of this machine
-    if the owner is not allowed."""
+    """Send a request that creates an inode. If the owner is not allowed, retry with the machine's
+    user."""
     wanted: Any = request
     try:
         return await meta.call(request)
     except TideError as error:
         if error.code is not Code.NOT_PERMITTED:
             raise
-    # The leader gives a file that cannot be linked to the user of the machine
+    # The leader assigns an unlinkable file to the machine's user
     # (`metaserver/service/authorization.py`), and deletes it when the session ends.
     probe = CreateUnnamed(wanted.parent, 0o600, wanted.uid, wanted.gid, 0, linkable=False)
     own = (await meta.call(probe)).attributes

@@ -1,6 +1,6 @@
-"""What the servers have of uploads that were interrupted, in memory and in the journal.
+"""Tracks the progress of interrupted uploads, in memory and in the journal.
 
-The bytes are in a staging file, which the leader keeps beyond the session (``KeepUpload``). If the
+The data is in a staging file, which the leader retains beyond the session (``KeepUpload``). If the
 container changes before the upload is resumed, the changed ranges are sent again.
 """
 
@@ -34,9 +34,9 @@ class Progress:
         self.done = done
         """The staging file has these ranges, committed and synced."""
         self.stale = IntervalSet()
-        """It has older bytes in these, so that zeros must be written, too."""
+        """The staging file has older data in these ranges, so zeros must be written too."""
         self.doubtful = IntervalSet()
-        """Writes to these were interrupted, and may still arrive."""
+        """Writes to these ranges were interrupted, and may still arrive."""
         self._changed = IntervalSet()
 
     def follow(self, view: Frozen) -> None:
@@ -49,8 +49,8 @@ class Progress:
         self._changed.add(start, end)
 
     def catch_up(self, view: Frozen) -> bool:
-        """Continue with a newer view. False: the staging file is of no use, because a late write
-        could replace newer bytes."""
+        """Continue with a newer view. Return False if the staging file is unusable, because a late
+        write could overwrite newer data."""
         if any(self.doubtful.intersects(start, end) for start, end in self._changed):
             return False
         for start, end in self._changed:
@@ -71,7 +71,7 @@ class Progress:
 
 
 class PartialUploads:
-    """Those of one mount, by this machine's inode number."""
+    """The partial uploads of one mount, by local inode number."""
 
     def __init__(self, local: Local) -> None:
         self._journal = local.journal
@@ -83,7 +83,7 @@ class PartialUploads:
         }
 
     def resume(self, view: Frozen) -> Progress | None:
-        """The progress of an earlier upload of the same container, if it is of use."""
+        """The progress of an earlier upload of the same container, if it is usable."""
         progress, record = self._live.get(view.inode), self._records.get(view.inode)
         if progress is None and record is not None and record.content == _content_of(view):
             done = IntervalSet(record.done)
@@ -95,16 +95,16 @@ class PartialUploads:
         return progress if progress.catch_up(view) else None
 
     async def before_writing(self, view: Frozen) -> None:
-        """A record of other content must not be found after a power cut, when the staging file may
-        have newer bytes."""
+        """Durably invalidate a record of different contents, which must not be found after a power
+        loss once the staging file has newer data."""
         record = self._records.get(view.inode)
         if record is not None and record.done and record.content != _content_of(view):
             self._put(view.inode, PartialUpload(record.source, 0, _NO_CONTENT, []))
             await self._journal.sync()
 
     def note(self, view: Frozen, progress: Progress) -> None:
-        """Remember the progress. After a restart it counts only for a container that is closed,
-        and has the same version and checksum."""
+        """Record the progress. After a restart it is valid only for a closed container with the
+        same version and checksum."""
         self._live[view.inode] = progress
         progress.follow(view)
         is_durable = not (view.changed or progress.stale)
@@ -148,7 +148,7 @@ class PartialUploads:
         self._commit()
 
     async def discard_obsolete(self, meta: MetaServers) -> None:
-        """The same for all files whose bytes have left the log."""
+        """Discard the staging files of all files whose data has left the log."""
         for inode in [inode for inode in self._records if not self._log.stores(inode)]:
             await self.discard(meta, inode)
 
@@ -157,5 +157,5 @@ _NO_CONTENT = 0, 0, 0
 
 
 def _content_of(view: Frozen) -> tuple[int, int, int] | None:
-    """What identifies the bytes after a restart; None: nothing does."""
+    """The identity of the contents across a restart; None if they have none."""
     return None if view.changed else (view.version, view.size, view.checksum)

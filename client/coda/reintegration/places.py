@@ -1,4 +1,4 @@
-"""Where things of this machine are on the servers, and where they go when others are in the way."""
+"""Maps local entries to remote ones, chooses conflict names, and records conflicts."""
 
 from __future__ import annotations
 
@@ -27,15 +27,16 @@ from .owners import create_inode
 from .remote import Remote
 
 NOWHERE = 0
-"""Stands for a directory that is not known."""
+"""Stands for an unknown directory."""
 MADE_AGAIN = "others have removed this directory; it was made again for what was changed in it here"
 _FINAL = frozenset({Code.OVER_QUOTA, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
-"""The refusals after which a change is not tried again."""
+"""The refusals after which a change is not retried."""
 
 
 class Made(NamedTuple):
-    """What has a name of this machine on the servers, or a telling ``name``. ``is_new``: it was
-    made just then. ``theirs``: what has the original name, if a telling name was needed."""
+    """The remote inode for a local entry, under its own ``name`` or a conflict name. ``is_new``: it
+    was just created. ``theirs``: the inode under the original name, if a conflict name was
+    needed."""
 
     attributes: Attributes
     name: bytes
@@ -44,12 +45,12 @@ class Made(NamedTuple):
 
 
 IsSame = Callable[[Attributes], Awaitable[bool]]
-"""Whether something that others have made will do."""
+"""Whether an existing remote inode is equivalent to the one to be created."""
 
 
 class Places:
-    """Finds them, makes them, and writes the list of conflicts. ``now_ns``: the time of the change
-    that is being carried out."""
+    """Finds and creates remote entries, and writes the conflict list. ``now_ns``: the time of the
+    change that is being applied."""
 
     def __init__(
         self,
@@ -62,7 +63,7 @@ class Places:
         host: str,
         commit: Callable[[], None],
     ) -> None:
-        """``commit``: writes the list to the disk."""
+        """``commit`` writes the conflict list to the disk."""
         self.now_ns = 0
         self._meta = meta
         self._remote = remote
@@ -74,7 +75,7 @@ class Places:
         self._commit = commit
         self._refused: dict[int, tuple[int, bytes]] = {}
 
-    # --- the list
+    # --- the conflict list
 
     def report(
         self,
@@ -90,14 +91,13 @@ class Places:
         companions: Iterable[bytes] = (),
         redo: Redo | None = None,
     ) -> None:
-        """Record a conflict. ``place``: the directory, by this machine's number, and the name.
+        """Record a conflict. ``place``: the local number of the directory, and the name.
 
-        ``theirs``: the version of the others; by default ``ours.theirs``. ``ours``: this machine's
-        version on the servers, in the same directory. Both have the servers' inode numbers.
-        ``logged``: in place of ``ours``, the name that a change in the log will give this machine's
-        version. ``kept``: that version in the cache directory; see ``report_kept``. For the rest
-        see ``Conflict``. The versions of ``logged`` and ``companions`` are recorded when the log is
-        empty.
+        ``theirs``: the remote version; by default ``ours.theirs``. ``ours``: the local version as
+        stored on the servers, in the same directory. Both have remote inode numbers. ``logged``:
+        instead of ``ours``, the name that a logged change will give the local version. ``kept``:
+        that version in the cache directory; see ``report_kept``. For the rest see ``Conflict``. The
+        versions of ``logged`` and ``companions`` are recorded when the log is empty.
         """
         name, suffixes = logged if ours is None else ours.name, list(companions)
         copy = (place[0], name) if name else None
@@ -121,7 +121,7 @@ class Places:
         self._conflicts.add(conflict)
 
     def _is_own_work(self, theirs: Attributes | None, place: tuple[int, bytes]) -> bool:
-        """Whether others have moved a file to a place, which this machine has written elsewhere."""
+        """Whether another client has moved to this entry a file that this mount wrote elsewhere."""
         if theirs is None or theirs.kind is not Kind.FILE:
             return False
         inode = self._numbers.here(theirs.inode)
@@ -136,26 +136,26 @@ class Places:
         kept: str,
         replaces: Attributes | None,
     ) -> None:
-        """Record a refused save. The bytes of ``inode`` are in ``kept`` (``Uploads.keep``), and are
-        meant for ``place``. ``replaces``: the version on the servers that they replace (see
-        ``based_on``); None: the file is new."""
+        """Record a refused save. The data of ``inode`` is quarantined in ``kept``
+        (``Uploads.keep``), and belongs at ``place``. ``replaces``: the remote version that it
+        replaces (see ``based_on``); None: the file is new."""
         redo = self.redo(Action.WRITE, inode) if kept else None
         self.report(Why.REFUSED, place, detail, theirs=replaces, kept=kept, redo=redo)
 
     def redo(self, action: Action, inode: int) -> Redo | None:
-        """How to create an inode of this machine again; None: it was removed since."""
+        """How to recreate a local inode; None if it has since been removed."""
         known = self._tree.inode(inode)
         if known is None:
             return None
         return Redo(action, known.mode, known.uid, known.gid, mtime_ns=known.mtime_ns)
 
     def based_on(self, inode: int) -> Attributes | None:
-        """The version on the servers that this machine has changed, with their inode number."""
+        """The remote version on which the local changes are based, with the remote inode number."""
         base = self._log.base(inode)
         return None if base is None else replace(base.attributes, inode=self._numbers.there(inode))
 
     def there(self, place: tuple[int, bytes]) -> Place:
-        """A place of this machine, as a conflict records it."""
+        """Convert a local entry to the form that a conflict records."""
         directory, name = place
         for _ in range(DEPTH_MAX):
             if not self._numbers.is_only_here(directory):
@@ -165,26 +165,26 @@ class Places:
         return Place(self._numbers.there(directory), name)
 
     def is_kept(self, inode: int) -> bool:
-        """Whether a conflict has this machine's version of a file."""
+        """Whether a conflict holds the local version of a file."""
         return self._conflicts.has_version(self.path_of(inode))
 
     def path(self, directory: int, name: bytes) -> str:
-        """The path of a name, for people."""
+        """The path of an entry, for display."""
         above = self._tree.path(directory).rstrip("/")
         return f"{above}/{name.decode(errors='backslashreplace')}"
 
     def path_of(self, inode: int) -> str:
-        """The path of an inode as the changes up to now have left it."""
+        """The path of an inode after the changes applied so far."""
         return self.path(*self.place_of(inode))
 
     def place_of(self, inode: int) -> tuple[int, bytes]:
-        """Like ``place``, but the top directory has an empty name in itself."""
+        """Like ``place``, but the top directory is its own parent, with an empty name."""
         return (inode, b"") if inode == self._tree.top else self.place(inode)
 
-    # --- what is known
+    # --- tracking the remote state
 
     def place(self, inode: int) -> tuple[int, bytes]:
-        """The directory and name of an inode as the changes up to now have left it."""
+        """The directory and name of an inode after the changes applied so far."""
         base = self._log.base(inode)
         if base is not None and base.parent:
             return base.parent, base.name
@@ -192,15 +192,15 @@ class Places:
         return found or (NOWHERE, f"inode {inode}".encode())
 
     def refused(self, inode: int, place: tuple[int, bytes]) -> None:
-        """An inode could not be created, which had this place here."""
+        """Remember the local entry of an inode whose creation was refused."""
         self._refused[inode] = place
 
     def accepted(self, place: tuple[int, bytes]) -> None:
-        """A file exists on the servers after all, whose creation they had refused."""
+        """Record that a file whose creation was refused now exists on the servers."""
         self._conflicts.accepted(self.path(*place), self.there(place))
 
     def before(self, inode: int, now: Attributes) -> Attributes:
-        """An inode as it was before others could change it; ``now``, if that is not known."""
+        """The attributes of an inode before any remote change; ``now`` if they are unknown."""
         base = self._log.base(inode)
         if base is not None and was_only_marked(base.attributes, now):
             self._log.rebase(replace(now, inode=inode))
@@ -219,8 +219,8 @@ class Places:
         bytes_too: bool = False,
         xattrs: dict[bytes, bytes] | None = None,
     ) -> None:
-        """The servers have an inode of this machine like this, after a change of this machine.
-        ``bytes_too``: its bytes are those of this machine, too."""
+        """Record the remote attributes of an inode after a local change was applied. ``bytes_too``:
+        the remote data equals the local data."""
         if place is not None and (name := self._log.name_there(*place)) != place[1]:
             self._conflicts.replaced(self.there((place[0], name)), attributes)
         attributes = replace(attributes, inode=inode)
@@ -233,24 +233,24 @@ class Places:
             self._tree.adopt(attributes)
 
     def may_be_sent(self, inode: int, at: int, count: int) -> None:
-        """Bytes that were appended to a file are about to be sent: see ``ChangeLog``."""
+        """Record that appended data is about to be sent: see ``ChangeLog``."""
         self._log.may_be_sent(inode, at, count)
         self._commit()
 
     def sends_as(self, file: NewFile) -> None:
-        """A new file is about to get its name: see ``ChangeLog``."""
+        """Record that a new file is about to get its name: see ``ChangeLog``."""
         self._log.sends_as(file)
         self._commit()
 
     def learn_directory(self, directory: int, now: Attributes, own: int = 1) -> None:
-        """The same for a directory in which this machine has changed ``own`` names. If others have
-        changed some, too, it is not known completely any more."""
+        """Record the remote attributes of a directory after this mount changed ``own`` entries. If
+        other clients changed entries too, mark it as incomplete."""
         if not self._log.rebase_directory(directory, now, own):
             self._tree.not_complete(directory)
 
     async def lost_name(self, inode: int) -> None:
-        """An inode has lost a name already, as this machine wants. If that was its last one, no
-        answer says so."""
+        """Update an inode whose name is already removed, as the local change intends. No reply
+        reports the removal of a last name."""
         known = self._tree.inode(inode)
         now = await self._remote.attributes(inode)
         if now is not None:
@@ -259,8 +259,8 @@ class Places:
             self.learn(inode, known.attributes())
 
     async def were_done(self, directory: int, changes: int = 1) -> None:
-        """So many changes of names in it were made already, which are what this machine wants: its
-        own ones whose answer was lost, or the same ones by others."""
+        """Account for entry changes that are already in effect: this mount's own, whose reply was
+        lost, or identical changes by other clients."""
         now = await self._remote.attributes(directory)
         if now is not None:
             self.learn_directory(directory, now, changes)
@@ -268,8 +268,8 @@ class Places:
     # --- directories
 
     async def home(self, directory: int) -> int:
-        """The servers' number of a directory in which a name will be changed. If others have
-        removed it, it is made again. ACCESS_DENIED: they have taken away the permission."""
+        """The remote number of a directory in which an entry will be changed. The directory is
+        recreated if it was removed remotely. ACCESS_DENIED: write permission was revoked."""
         if directory == NOWHERE:
             raise TideError(Code.INVALID, "its directory is unknown, or outside this mount")
         now = await self._remote.attributes(directory)
@@ -281,7 +281,7 @@ class Places:
         return await self.make_again(directory, *self.place(directory))
 
     def check_writable(self, directory: int, now: Attributes) -> None:
-        """ACCESS_DENIED if others have taken away the permission to change names in it."""
+        """Raise ACCESS_DENIED if another client has revoked write permission on the directory."""
         if not may_still_write(self.before(directory, now), now):
             raise TideError(
                 Code.ACCESS_DENIED,
@@ -289,18 +289,18 @@ class Places:
             )
 
     async def make_again(self, directory: int, parent: int, name: bytes) -> int:
-        """Others have removed a directory: make it under this name. Its number on the servers."""
+        """Recreate a remotely removed directory under this name. Return its remote number."""
         home = await self.home(parent)
         place = parent, name
         there = await self._remote.lookup(home, self._log.name_there(parent, name))
-        # A directory that the servers never had is on the list already, as refused.
+        # A directory that the servers never had is already listed as refused.
         was_removed = there is None and not self._numbers.is_only_here(directory)
         number = 0
         if was_removed:
             path, at = self.path(*place), self.there(place)
             early = Conflict(Why.UPDATE_REMOVE, path, path, MADE_AGAIN, self.now_ns)
             number = self._conflicts.add(replace(early, place=at, our_place=at))
-            self._commit()  # once it exists, nobody can tell that it was removed
+            self._commit()  # once it exists, the removal can no longer be detected
         if there is None or there.kind is not Kind.DIRECTORY:
             known = self._tree.inode(directory)
             mode, uid, gid = (0o700, 0, 0) if known is None else (known.mode, known.uid, known.gid)
@@ -334,8 +334,8 @@ class Places:
         make: Callable[[bytes], Awaitable[Attributes]],
         is_same: IsSame,
     ) -> Made:
-        """Make something under a name of this machine, or under a telling name if others have used
-        it. What is there already and ``is_same`` will do."""
+        """Create an inode under a local name, or under a conflict name if that is taken. An
+        existing inode for which ``is_same`` holds is reused."""
         theirs = None
         for attempt in count():
             free = self.conflict_name(parent, name, attempt) if attempt else name
@@ -354,7 +354,7 @@ class Places:
         raise AssertionError("there is always a next name")
 
     def conflict_name(self, parent: int, name: bytes, attempt: int, reserved: int = 0) -> bytes:
-        """A name for this machine's version of a file: see `conflict_names.py`."""
+        """A name for the local version of a file: see `conflict_names.py`."""
         is_ref = git_directory_of(self._tree, parent) is not None
         # Git may have packed an earlier copy of the same day, which a file of its name would hide.
         form = "%Y-%m-%d-%H%M%S" if is_ref else "%Y-%m-%d"
@@ -362,8 +362,7 @@ class Places:
         return conflict_name(name, self._host, date, attempt, reserved=reserved, is_ref=is_ref)
 
     def moved(self, parent: int, name: bytes, to: tuple[int, bytes] | None) -> None:
-        """What had a name of this machine has the name ``to`` on the servers; None: it was
-        removed."""
+        """Record that a local entry has moved to the remote entry ``to``; None: it was removed."""
         there = self._log.name_there(parent, name)
         if there != name:
             new = (None, "") if to is None else (self.there(to), self.path(*to))
@@ -372,5 +371,5 @@ class Places:
 
 
 async def is_directory(there: Attributes) -> bool:
-    """Two directories under one name are one."""
+    """Whether an inode is a directory: two directories under one name are merged."""
     return there.kind is Kind.DIRECTORY

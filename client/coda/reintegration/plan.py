@@ -1,4 +1,4 @@
-"""Estimates what would happen to logged changes if they were sent now. It changes nothing."""
+"""Predicts the outcome of sending the logged changes now, without changing anything."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -26,21 +26,21 @@ from ..disconnected.tree import Tree
 from .questions import Questions, each
 
 LATER_MAX = 16
-"""So many later changes of an inode are searched for a rename."""
+"""The number of later changes of an inode that are searched for a rename."""
 
 
 class Planned(NamedTuple):
-    """One change, as a line for people."""
+    """One change, described for the user."""
 
     what: str
     path: str
     bytes: int
     conflict: str
-    """The reason; empty: there is none."""
+    """The reason for the conflict; empty: no conflict."""
 
 
 class Planner:
-    """Compares changes with what the servers have."""
+    """Compares changes with the remote state."""
 
     def __init__(self, local: Local, numbers: Numbers, questions: Questions) -> None:
         self._log = local.log
@@ -49,7 +49,7 @@ class Planner:
         self._questions = questions
 
     async def plan(self, changes: Sequence[LoggedChange]) -> list[Planned]:
-        """The same changes, with their conflicts."""
+        """Describe the changes, each with its expected conflict."""
         requests = [request_of(change) for change in changes]
         conflicts = await self._moved(changes, requests)
         conflicts |= await self._changed(changes, requests)
@@ -73,7 +73,7 @@ class Planner:
     async def _changed(
         self, changes: Sequence[LoggedChange], requests: Sequence[Change[Any]]
     ) -> dict[int, str]:
-        """Changes of what others have changed or removed, by position."""
+        """The changes whose inodes were changed or removed remotely, by position."""
         inodes = {one for pair in zip(changes, requests, strict=True) for one in inodes_of(*pair)}
         bases = {
             inode: base.attributes
@@ -105,8 +105,8 @@ class Planner:
         return found
 
     def _loses_bytes(self, request: Change[Any]) -> bool:
-        """Whether a change conflicts with a write by others. A rename does only as part of a save,
-        which gives the old name to another file."""
+        """Whether a change conflicts with a remote write. A rename conflicts only as part of a
+        save, which gives the old name to another file."""
         if isinstance(request, Rename):
             return bool(self._tree.find(request.parent, request.name))
         return isinstance(request, Publish | Unlink)
@@ -114,7 +114,7 @@ class Planner:
     async def _moved(
         self, changes: Sequence[LoggedChange], requests: Sequence[Change[Any]]
     ) -> dict[int, str]:
-        """Renames of what others have given another name."""
+        """The renames of inodes that were also renamed remotely."""
         found: dict[int, str] = {}
 
         async def has(directory: int, name: bytes, inode: int) -> bool:
@@ -137,7 +137,7 @@ class Planner:
     async def _taken(
         self, changes: Sequence[LoggedChange], requests: Sequence[Change[Any]]
     ) -> dict[int, str]:
-        """Changes that need a name which others have given to something else."""
+        """The changes that need a name which another client has taken."""
         found: dict[int, str] = {}
 
         async def look(at: int) -> None:
@@ -159,7 +159,8 @@ class Planner:
 def described(
     tree: Tree, change: LoggedChange, request: Change[Any], conflict: str = "", path: str = ""
 ) -> Planned:
-    """A line about a change. ``path``: of its inode, by default the current one."""
+    """Describe a change in one line. ``path``: the path of its inode, by default the current
+    one."""
     parent: int = getattr(request, "parent", 0)
     if parent:
         path = below(tree, parent, getattr(request, "name", b""))

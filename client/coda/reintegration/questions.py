@@ -1,4 +1,4 @@
-"""Asks the metaservers about many inodes and names with few requests."""
+"""Queries the metaservers about many inodes and names with few requests."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
@@ -17,15 +17,15 @@ MISSED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
 
 
 class Questions:
-    """Those of one client."""
+    """The queries of one client."""
 
     def __init__(self, meta: MetaServers) -> None:
         self._meta = meta
         self._limited: dict[int, bool] = {}
 
     async def attributes(self, here: Mapping[int, int]) -> dict[int, Attributes]:
-        """The attributes of inodes that exist. ``here``: this machine's numbers of them, which are
-        the keys of the result."""
+        """The attributes of the inodes that exist. ``here`` maps remote numbers to the local
+        numbers that are the keys of the result."""
         found: dict[int, Attributes] = {}
         wanted = sorted(here)
         for start in range(0, len(wanted), CONFIRMED_MAX):
@@ -33,7 +33,7 @@ class Questions:
             found.update((one.inode, one) for one in reply.attributes)
 
         async def ask(inode: int) -> None:
-            """It is deleted, or another client has it exclusively."""
+            """Query an inode that is deleted, or on which another client holds a write lease."""
             try:
                 found[inode] = (await self._meta.call(GetAttributes(inode))).attributes
             except TideError as error:
@@ -69,7 +69,7 @@ class Questions:
             cookie = page.entries[-1].cookie
 
     async def limited(self, directories: Iterable[int]) -> set[int]:
-        """Those of these directories that are in a volume with a quota."""
+        """The directories that are in a volume with a quota."""
         wanted = set(directories)
 
         async def ask(inode: int) -> None:
@@ -85,7 +85,8 @@ class Questions:
 
 
 async def each(function: Callable[[Any], Any], values: Sequence[Any], at_once: int = 64) -> None:
-    """Call an async function for each value, several at a time. The first error ends all."""
+    """Call an async function for each value, several at a time. The first error cancels the
+    rest."""
     left = iter(values)
     failures: list[TideError] = []
 

@@ -51,8 +51,8 @@ _SAID = {
 class Refusals:
     """The refusals of one session.
 
-    A new file or symbolic link that is refused has one entry, under the name that it has on this
-    machine after all logged changes. The servers keep no name of it.
+    A refused new file or symbolic link gets one conflict entry, under its local name after all
+    logged changes. No name of it remains on the servers.
     """
 
     def __init__(
@@ -74,8 +74,8 @@ class Refusals:
         """Why the creation of an inode was refused."""
 
     async def follows_refusal(self, request: Change[Any], change: LoggedChange) -> bool:
-        """Whether a change is of an inode whose creation was refused. Such a change is not sent:
-        the entry of the inode covers it, or it gets its own."""
+        """Whether a change affects an inode whose creation was refused. Such a change is not sent:
+        the inode's conflict entry covers it, or it gets its own."""
         inode = subject_of(change, request)
         if change.made or not self._numbers.is_only_here(inode):
             return False
@@ -99,13 +99,13 @@ class Refusals:
         return True
 
     def _keeps_name(self, inode: int) -> bool:
-        """Whether no logged change links or renames a file. Its bytes then make a second attempt
-        to create it."""
+        """Whether no logged change links or renames a file. Sending its data then retries the
+        creation."""
         own = map(self._log.change, self._log.trails.of(inode).own)
         return not any(isinstance(request_of(change), Link | Rename) for change in own)
 
     async def report(self, request: Change[Any], change: LoggedChange, error: TideError) -> None:
-        """Put a change on the list of conflicts, and keep its bytes."""
+        """Record a refused change as a conflict, and quarantine its data."""
         if isinstance(request, Publish):
             if await self._remove_placeholder(request.inode):
                 self._report_other_names(request.inode, error)
@@ -145,7 +145,7 @@ class Refusals:
         return next(iter(self._tree.names_of(inode)), None) or self._places.place(inode)
 
     def _replaced(self, inode: int, place: Place) -> Attributes | None:
-        """The version on the servers that a logged rename of an inode to a place replaces."""
+        """The remote version that a logged rename of an inode to ``place`` replaces."""
         for change in map(self._log.change, self._log.trails.of(inode).own):
             request = request_of(change)
             if isinstance(request, Rename) and (request.new_parent, request.new_name) == place:
@@ -159,9 +159,9 @@ class Refusals:
             self._places.report(Why.REFUSED, place, f"{detail}: {error}")
 
     async def _remove_placeholder(self, inode: int) -> bool:
-        """Remove the empty file that a batch has created for refused bytes, unless others have
-        written, moved or linked it; whether it is removed. An empty file that is about to replace
-        another one is such a file, too: it was created before the mount went offline."""
+        """Remove the empty file that a batch created for refused data, unless another client has
+        written, moved or linked it. Return whether it was removed. An empty file that is about to
+        replace another also counts: it was created before the mount went offline."""
         base = self._log.base(inode)
         is_temporary = self._replaced(inode, self._final_place(inode)) is not None
         if base is None or not (base.is_placeholder or (is_temporary and not base.attributes.size)):
@@ -179,7 +179,7 @@ class Refusals:
         except TideError as error:
             if error.code in UNREACHABLE or error.code is Code.LAYOUT_CHANGED:
                 raise
-            return False  # the entry of the refused bytes names the empty file
+            return False  # the conflict entry of the refused data names the empty file
         self._numbers.add(inode, inode)
         self._numbers.not_there(inode)
         return True

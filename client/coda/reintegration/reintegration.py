@@ -1,15 +1,15 @@
-"""Sends the log of changes when the servers can be reached again.
+"""Sends the offline log when the servers are reachable again.
 
-Changes leave the log from its front, when the servers have them: many at once where nobody else has
-changed anything (`batch.py`), the others one by one (`merge.py`). So an interruption at any point
-costs nothing. When an inode has no other change in the log, this machine takes over the servers'
-version of it, and keeps its bytes under that version.
+Changes leave the front of the log once the servers have applied them: in batches where there are no
+remote changes (`batch.py`), otherwise singly (`merge.py`). So an interruption at any point is
+harmless. When an inode has no further changes in the log, the mount adopts its remote version, and
+caches its data under that version.
 
-While the connection is weak, changes are sent that have reached a certain age. Most files are
-changed again soon, or deleted, and then less has to be sent.
+On a weak connection, changes are sent only after they have aged. Most files are soon changed again
+or deleted, so less has to be sent.
 
-This is a client of its own, with a session of its own (``OpenCourier``). The mount meanwhile goes
-on working with what this machine has.
+Reintegration uses a separate client with its own session (``OpenCourier``). The mount continues to
+work from its cache meanwhile.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ from .withdrawals import Withdrawals
 log = logging.getLogger(__name__)
 
 OpenCourier = Callable[[], AbstractAsyncContextManager[Core]]
-"""Opens a client that speaks with the servers only."""
+"""Opens a client that talks directly to the servers."""
 
 PLAN_TIMEOUT_MS = 10_000
 
 
 class Reintegration:
-    """That of one mount."""
+    """Reintegrates the offline log of one mount."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Reintegration:
         host: str,
         open_courier: OpenCourier,
     ) -> None:
-        """``metadata``: of the mount, which must learn when versions change."""
+        """``metadata``: the mount's cache, which is invalidated when versions change."""
         self._local = local
         self._servers = servers
         self._containers = containers
@@ -96,33 +96,33 @@ class Reintegration:
 
     @property
     def progress(self) -> tuple[int, int]:
-        """The changes that were sent since this began, and those that are left."""
+        """The numbers of changes that were sent in this pass, and that remain."""
         return self._sent, len(self._local.log)
 
     async def plan(self, after: int, count: int) -> list[Planned]:
-        """What would happen to the changes behind the first ``after`` ones if they were sent now.
-        DISCONNECTED: no server answers, who would know of conflicts."""
+        """Predict the outcome of ``count`` changes, skipping the first ``after``. DISCONNECTED if
+        no server is reachable to check for conflicts."""
         with trio.move_on_after(PLAN_TIMEOUT_MS / 1000):
             async with self._open_courier() as core:
                 planner = Planner(self._local, self._servers.numbers, Questions(core.meta))
                 return await planner.plan(self._local.log.behind(after, count))
-        raise TideError(Code.DISCONNECTED, "a plan needs the servers: they know what others did")
+        raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
 
     async def run(self) -> None:
-        """Send changes whenever that is possible, for ever."""
+        """Send changes whenever possible, forever."""
         while True:
             self._warn()
             if not self._local.log:
                 self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
                 if self._servers.state is State.CONNECTED:
-                    with suppress(TideError):  # it is tried again
+                    with suppress(TideError):  # it is retried
                         await self._uploader.partial.discard_obsolete(self._servers)
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     await self._servers.changed.wait()
                 continue
             try:
-                await self._servers.settled()  # changes whose answers were lost come first
+                await self._servers.settled()  # changes in doubt come first
                 async with self._open_courier() as core:
                     claims = Claims(core.meta)
                     await self._end_earlier(core, claims)
@@ -132,15 +132,15 @@ class Reintegration:
                             await self._servers.agree_on_locks()
                         self._servers.decide()
                 self._local.log.sends_in(0)
-            except Exception as error:  # a bug, too, must not end the mount
+            except Exception as error:  # even a bug must not end the mount
                 self._say_why(first_error(error))
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._servers.decide()
 
     async def _end_earlier(self, core: Core, claims: Claims) -> None:
-        """If this process has died while it was sending, the servers may still carry out its last
-        request, which waits for other clients. They do not when its session has ended. The outcome
-        of a batch can be asked for as long as that session lives."""
+        """Close the session of a process that died while sending, because the servers could still
+        apply its last request if that waits for other clients. Recover its batch first: the outcome
+        can be queried only while the session exists."""
         earlier = self._local.log.sender
         if earlier not in (0, core.meta.session, self._servers.session_there):
             await self._batches(core, claims).recover()
@@ -154,13 +154,13 @@ class Reintegration:
         )
 
     async def _sends_in(self, session: int) -> None:
-        """Remember the session before something is sent in it."""
+        """Durably record the session before anything is sent in it."""
         if session != self._local.log.sender:
             self._local.log.sends_in(session)
             await self._local.journal.sync()
 
     def _say_why(self, error: BaseException) -> None:
-        """Changes could not be sent. They stay in the log."""
+        """Report why changes could not be sent. They stay in the log."""
         text, count = "%d changes cannot be sent yet: %s", len(self._local.log)
         self.failure = str(error) if isinstance(error, TideError) else f"internal error: {error!r}"
         if isinstance(error, TideError):
@@ -169,7 +169,7 @@ class Reintegration:
             log.error(text, count, "this is a bug in TideFS", exc_info=error)
 
     def _warn(self) -> None:
-        """Say it once when the log is nearly full."""
+        """Warn once when the log is nearly full."""
         warning = self._local.log.fill.warning
         if warning and not self._has_warned:
             log.warning("%s", warning)
@@ -184,7 +184,7 @@ class Reintegration:
         return state is State.REINTEGRATING if first is None else self._is_due(first[1])
 
     def _is_due(self, change: LoggedChange) -> bool:
-        """Whether a change is old enough. A clock that was set back makes it so."""
+        """Whether a change is old enough to send. It also is if the clock was set back."""
         if self._servers.state is not State.WEAK or self._servers.connectivity.is_flushing:
             return True
         age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
@@ -233,8 +233,8 @@ class Reintegration:
             self._containers.ancestors.tidy(local.conflicts.bases())
 
     async def _was_applied(self, core: Core) -> bool:
-        """Whether the servers had applied the first change when its reply was lost. Then it leaves
-        the log."""
+        """If the first change is in doubt and the servers have applied it, remove it from the log.
+        Return whether it was removed."""
         changes = self._local.log
         number, change = next(changes.all())
         numbers = self._servers.numbers
@@ -246,7 +246,7 @@ class Reintegration:
         return True
 
     async def _send_first(self, core: Core, merger: Merger) -> None:
-        """Send one change by the rules for conflicts."""
+        """Send one change by the conflict rules."""
         changes = self._local.log
         number, change = next(changes.all())
         changes.hand_out([number])
@@ -257,7 +257,7 @@ class Reintegration:
             is_done = await merger.carry_out(change)
         finally:
             changes.sent()
-        # Its bytes may be merged with those of others, long before all changes of it are sent.
+        # Its data may be merged with remote data long before all its changes are sent.
         self._metadata.forget(list(inodes_of(change, request)))
         settled = changes.done(number, change)
         if isinstance(request, Publish) and not is_done:
@@ -267,7 +267,7 @@ class Reintegration:
         self._sent += 1
 
     def _spare_replaced(self, inode: int) -> dict[int, Base | None]:
-        """The bytes of a file were refused, so it must not replace others."""
+        """Prevent a file whose data was refused from replacing other files."""
         changes = self._local.log
         settled: dict[int, Base | None] = {}
         for at in sorted(changes.trails.of(inode).own):
@@ -279,8 +279,9 @@ class Reintegration:
         return settled
 
     async def _hide(self, core: Core, inode: int, number: int) -> None:
-        """The newest bytes of a file are about to be sent, and its newest permissions come later in
-        the log. Until then nobody may have more than both the old and the new ones."""
+        """Restrict a file's mode before its newest data is sent, if its newest permissions come
+        later in the log. Until then, only access that both the old and new permissions grant is
+        allowed."""
         changes, known = self._local.log, self._local.tree.inode(inode)
         own = [request_of(changes.change(at)) for at in changes.trails.of(inode).own if at > number]
         modes = [one for one in own if isinstance(one, SetAttributes) and one.mode is not None]
@@ -291,20 +292,20 @@ class Reintegration:
         base = changes.base(inode)
         now = (await Questions(core.meta).attributes({there: inode})).get(inode)
         if base is None or now is None or now.data_version != base.attributes.data_version:
-            return  # this machine's version will be a file of its own
+            return  # the local version will be a separate file
         mode = 0 if others else now.mode & known.mode
         if mode == now.mode:
             return
-        if others:  # the mode is set again when all of them are there
+        if others:  # the mode is set again after all other permission changes
             changes.add(SetAttributes(inode, mode=known.mode), self._servers.clock.wall_ns())
-        # If the answer is lost, this is not taken for a change that others have made.
+        # If the reply is lost, this must not be mistaken for a remote change.
         changes.rebase(replace(base.attributes, mode=mode))
         await self._local.journal.sync()
         hidden = (await core.meta.call(SetAttributes(there, mode=mode))).attributes
         changes.rebase(replace(with_old_bytes(hidden, base.attributes), inode=inode))
 
     def _settle(self, inodes: Mapping[int, Base | None]) -> None:
-        """The servers have all changes of these inodes."""
+        """Adopt the remote versions of inodes whose changes have all been applied."""
         known = {inode: base.attributes for inode, base in inodes.items() if base is not None}
         for inode, attributes in known.items():
             self._local.tree.adopt(replace(attributes, inode=inode))
@@ -313,7 +314,7 @@ class Reintegration:
             )
             container = self._containers.newest(inode)
             if container is not None and not container.changed:
-                version = container.version and attributes.data_version  # 0: refused bytes
+                version = container.version and attributes.data_version  # 0: refused data
                 self._containers.settle(container, version, container.checksum if version else None)
                 self._containers.review(container)
             elif container is not None:
@@ -322,7 +323,7 @@ class Reintegration:
 
 
 def _lets_in_others(request: Change[Any]) -> bool:
-    """Whether a request may give permissions by more than a mode."""
+    """Whether a request may grant access by other means than the mode."""
     if isinstance(request, SetAttributes):
         return request.uid is not None or request.gid is not None
     return isinstance(request, SetXattr | RemoveXattr)

@@ -1,4 +1,4 @@
-"""What the servers have now, for the inodes of this machine."""
+"""Reads the current remote state of local inodes."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ UNREACHABLE = frozenset(
         *(Code.SESSION_EXPIRED, Code.STALE_SEQUENCE, Code.NOT_CACHED),
     }
 )
-"""The change must be tried again when servers can be reached."""
+"""Errors after which a change must be retried when the servers are reachable."""
 
 
 class Remote:
-    """Asks each time. All attributes have the servers' numbers."""
+    """Queries the servers without caching. All attributes have remote inode numbers."""
 
     def __init__(self, meta: MetaServers, numbers: Numbers) -> None:
         self._meta = meta
         self._numbers = numbers
 
     async def attributes(self, inode: int) -> Attributes | None:
-        """An inode of this machine; None: it has no name there."""
+        """The remote attributes of a local inode; None if it is unlinked on the servers."""
         try:
             reply = await self._meta.call(GetAttributes(self._numbers.there(inode)))
         except TideError as error:
@@ -37,7 +37,7 @@ class Remote:
         return reply.attributes if reply.attributes.links else None
 
     async def lookup(self, directory: int, name: bytes) -> Attributes | None:
-        """What has a name in a directory of the servers."""
+        """Look up a name in a remote directory."""
         try:
             return (await self._meta.call(Lookup(directory, name))).attributes
         except TideError as error:
@@ -46,7 +46,7 @@ class Remote:
             raise
 
     async def xattr(self, inode: int, name: bytes) -> bytes | None:
-        """An extended attribute of an inode of the servers."""
+        """An extended attribute of a remote inode."""
         try:
             return (await self._meta.call(GetXattr(inode, name))).value
         except TideError as error:

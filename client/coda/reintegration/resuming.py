@@ -34,11 +34,11 @@ STEP_MS = 3_000
 STEP_FIRST_BYTES = 256 * KIB
 STEP_MAX_BYTES = 256 * MIB
 KEPT_AFTER_MS = 500
-"""An upload that has taken less is cheaper to repeat than to keep."""
+"""A shorter upload is cheaper to repeat than to make resumable."""
 
 
 class Uploader:
-    """What outlives the sessions in which the log of one mount is sent."""
+    """The upload state of one mount, which outlives its reintegration sessions."""
 
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers
@@ -53,8 +53,8 @@ class Uploader:
 
     @asynccontextmanager
     async def frozen(self, container: Container) -> AsyncIterator[Frozen]:
-        """The bytes that the newest container of a file has now; STALE_HANDLE if it is not the
-        newest any more."""
+        """A frozen view of a file's newest container; STALE_HANDLE if it is no longer the
+        newest."""
         while container.still.locked():
             async with container.still:
                 pass
@@ -65,9 +65,9 @@ class Uploader:
 
     @asynccontextmanager
     async def frozen_together(self, originals: Sequence[Container]) -> AsyncIterator[list[Frozen]]:
-        """Views of one instant; LAYOUT_CHANGED if a task holds one of the containers. After a
-        spoiled view the next one is a full local copy, so that a file that is rewritten all the
-        time is sent, too."""
+        """Frozen views of one instant; LAYOUT_CHANGED if a task holds one of the containers. After
+        a spoiled view the next is a full local copy, so that even a constantly rewritten file is
+        sent."""
         if any(one.still.locked() for one in originals):
             raise TideError(Code.LAYOUT_CHANGED, "a file is busy")
         with ExitStack() as stack:
@@ -82,7 +82,8 @@ class Uploader:
 
 
 async def _save_all(views: list[Frozen]) -> None:
-    """Writes wait meanwhile. Without disk space, copy on write must do."""
+    """Copy the views in full, blocking writes meanwhile. Without disk space, fall back to
+    copy-on-write."""
     with ExitStack() as held, suppress(TideError):
         for view in views:
             view.original.still.acquire_nowait()
@@ -111,8 +112,8 @@ class ResumingTransfers(Transfers):
     async def stage(
         self, container: Container, beside: int, *, sync: bool
     ) -> tuple[File, int | None]:
-        """A frozen view is always synced, and its checksum is not computed. NOT_CACHED: the mount
-        is disconnected. STALE_HANDLE: the file was removed meanwhile."""
+        """Write a staging file. A frozen view is always synced, and its checksum is not computed.
+        NOT_CACHED: the mount is disconnected. STALE_HANDLE: the file was removed meanwhile."""
         servers, what = self._uploader.servers, f"the upload of inode {container.inode}"
         servers.check_reachable(what)
         with servers.needs_servers(what):
@@ -163,7 +164,8 @@ class ResumingTransfers(Transfers):
         return source
 
     async def _adopt(self, progress: Progress) -> File | None:
-        """Open the staging file of an earlier attempt; None: the servers do not have its bytes."""
+        """Open the staging file of an earlier attempt; None if the servers no longer have its
+        data."""
         try:
             reply = await self._meta.call(KeepUpload(progress.source))
         except TideError as error:

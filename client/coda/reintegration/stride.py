@@ -1,4 +1,4 @@
-"""How many bytes to send in one step, so that a step takes a given time on the present link."""
+"""Sizes the steps of a transfer, so that each takes a given time on the current link."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +10,7 @@ NS_PER_MS = 1_000_000
 
 
 class Stride:
-    """Starts small, and follows the duration of the steps."""
+    """A step size that starts small and adapts to the duration of the steps."""
 
     def __init__(self, clock: Clock, first_bytes: int, max_bytes: int, target_ms: int) -> None:
         self.bytes = min(first_bytes, max_bytes)

@@ -1,7 +1,7 @@
-"""Finds the companions that others have created beside files which this machine has changed.
+"""Finds the companions that other clients have created beside locally changed files.
 
-A database that was removed, renamed or copied over here shows no sign of being the main file of a
-set (`client/coda/disconnected/file_sets.py`). Its journal may exist on the servers only.
+A database that was locally removed, renamed or overwritten shows no sign of being the main file of
+a set (`client/coda/disconnected/file_sets.py`). Its journal may exist only on the servers.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ LISTED_MAX = 2_000
 
 
 class TheirSets:
-    """Looks at each directory once in a session, and only if others have changed it."""
+    """Checks each directory once per session, and only if it has changed remotely."""
 
     def __init__(self, local: Local, numbers: Numbers, questions: Questions) -> None:
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._questions = questions
         self._done: set[int | Place] = set()
-        """The directories and the names that need no further look."""
+        """The directories and entries that need no further check."""
 
     def places(self, changes: Iterable[LoggedChange]) -> set[Place]:
-        """The names of these changes that need a look."""
+        """The entries of these changes that need a check."""
         places = {place for one in changes for place in places_concerned(self._tree, one)}
         return {
             place
@@ -41,7 +41,7 @@ class TheirSets:
         }
 
     async def find(self, places: set[Place], now: Mapping[int, Attributes]) -> None:
-        """Record the sets of these names. ``now``: their directories on the servers."""
+        """Record the sets of these entries. ``now``: the remote attributes of their directories."""
         directories = {directory for directory, _ in places}
         listed, large = [], set()
         for directory in sorted(directories):

@@ -1,8 +1,9 @@
-"""Finds out whether the servers have carried out a change whose answer was lost.
+"""Determines whether the servers have applied a change that is in doubt.
 
-When a connection breaks, changes are in flight. This machine carries them out itself, and puts them
-into its log. The servers may have done so, too: they cannot any more, because the session of the
-request has ended (`client/servers/leader_link.py`). What they have done is not the work of others.
+When a connection breaks, the mount applies the changes in flight locally, and adds them to the
+offline log. The servers may have applied them too, but cannot do so later, because the session of
+the request has ended (`client/servers/leader_link.py`). The effects must not be mistaken for
+changes by other clients.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ _GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 async def was_carried_out(
     meta: MetaServers, log: ChangeLog, numbers: Numbers, change: LoggedChange
 ) -> bool:
-    """Whether the servers have done all of a change. If so, the log knows it afterwards. All other
-    changes can be carried out again."""
+    """Whether the servers have fully applied a change; if so, update its base in the log. All other
+    changes are safe to repeat."""
     request = request_of(change)
     if isinstance(request, Create) and change.sent_as is not None:
-        return False  # `files.py` finds it, under whatever name it has got
+        return False  # `files.py` finds it under any name
     if isinstance(request, Create) and request.kind is Kind.FILE:
         inode = change.made
         asked: Any = Lookup(numbers.there(request.parent), request.name)
@@ -43,7 +44,7 @@ async def was_carried_out(
         reply = await meta.call(asked)
     except TideError as error:
         if error.code in _GONE:
-            _note_sent(log, request)  # and others may have saved the file anew since
+            _note_sent(log, request)  # another client may have replaced the file since
             return False
         raise
     there: Attributes = reply.attributes
@@ -64,8 +65,8 @@ async def was_carried_out(
 
 
 def _note_sent(log: ChangeLog, request: Change[Any]) -> None:
-    """What others have may begin with the bytes of this machine. If more was sent since, that is
-    known already."""
+    """Record that the remote file may start with the locally appended data, unless a later send is
+    already recorded."""
     if not isinstance(request, Publish):
         return
     base = log.base(request.inode)

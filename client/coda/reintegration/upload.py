@@ -1,4 +1,4 @@
-"""The bytes of files that only this machine has, on their way to the servers."""
+"""Uploads, compares and merges the data of locally written files."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from .resuming import ResumingTransfers, Uploader
 MERGED_MAX_BYTES = 4 * MIB
 """Larger files are not merged."""
 _UNREADABLE = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK, Code.DEVICE_ERROR, Code.CORRUPT})
-"""The bytes are lost, there or here."""
+"""Errors that mean that the local or remote data is lost."""
 
 
 class Appended(NamedTuple):
-    """What is known of a file to which this machine has appended: its size before, and how many of
-    the new bytes the servers may have got already, at which position (`records.Base`)."""
+    """The state of a local append: the previous size of the file, and the offset and length of the
+    appended data that is in doubt (`records.Base`)."""
 
     before_bytes: int
     sent_at: int
@@ -36,15 +36,15 @@ class Appended(NamedTuple):
 
 
 class Merged(NamedTuple):
-    """A file with the text that both machines have appended. ``is_newest``: this machine has the
-    same; else it was written here while that was sent."""
+    """A file with the text that both sides have appended. ``is_newest``: the local file has the
+    same contents; otherwise it was written again during the upload."""
 
     attributes: Attributes
     is_newest: bool
 
 
 class Uploads:
-    """Sends containers of this machine's inodes, by a client of its own: ``core``."""
+    """Sends the containers of local inodes through a separate client, ``core``."""
 
     def __init__(
         self, core: Core, containers: Containers, log: ChangeLog, uploader: Uploader
@@ -54,23 +54,23 @@ class Uploads:
         self._log = log
         self._transfers = ResumingTransfers(core, uploader)
         self._sent: dict[int, int] = {}
-        """By inode, the data version, here, of the bytes that were sent with this change."""
+        """By inode, the local data version that was sent with the current change."""
 
     def has(self, inode: int) -> bool:
-        """Whether there are bytes of a file."""
+        """Whether a file has a container."""
         return self._containers.newest(inode) is not None
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
-        """Where the bytes are that a file had on the servers: see ``Conflict.base``."""
+        """The path of a file's base contents: see ``Conflict.base``."""
         return await self._containers.ancestor(inode, before)
 
     def version(self, inode: int) -> int:
-        """The data version, here, of the bytes that were just sent, which need not be the newest
-        ones; 0: they were of a file that was still being written."""
+        """The local data version that was just sent, which need not be the newest; 0: the file was
+        still being written."""
         return self._sent.get(inode, 0)
 
     def is_sent(self, inode: int) -> bool:
-        """Whether the newest bytes were sent already."""
+        """Whether the newest data has already been sent."""
         container = self._containers.newest(inode)
         if container is None or container.changed:
             return False
@@ -79,24 +79,24 @@ class Uploads:
         return 0 < container.version in (self._sent.get(inode), before)
 
     def was_sent(self, inode: int, version: int) -> None:
-        """The servers have the bytes of this version."""
+        """Record that the servers have the data of this version."""
         self._sent[inode] = version
 
     def done(self) -> None:
-        """All that was to be done with what was sent is done: remember it."""
+        """Store the sent versions in the log, once the current change is complete."""
         for inode, version in self._sent.items():
             self._log.was_sent(inode, version)
         self._sent.clear()
 
     async def publish(self, inode: int, now: Attributes, mtime_ns: int) -> Attributes:
-        """Replace the content of a file, which the servers have as ``now``; LAYOUT_CHANGED if they
-        do not any more. STALE_HANDLE if the bytes were just removed here, CORRUPT if they are
+        """Replace the contents of a file whose remote version is ``now``. LAYOUT_CHANGED if that
+        version has changed, STALE_HANDLE if the local data was just removed, CORRUPT if it is
         damaged."""
         container = self._containers.newest(inode)
         if container is None:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed here")
         if not (container.verified or await self._containers.verify(container)):
-            raise TideError(Code.CORRUPT, "the bytes on this machine")
+            raise TideError(Code.CORRUPT, "the cached data")
         if not container.changed or container.mtime_ns is None:
             container.mtime_ns = mtime_ns  # it may have been set after the last write
         async with self._transfers.frozen(container) as view:
@@ -116,7 +116,7 @@ class Uploads:
     async def unnamed(
         self, inode: int, request: CreateUnnamed, mtime_ns: int
     ) -> AsyncIterator[Attributes]:
-        """A new file with these bytes that can get a name, so that nobody sees a part of it."""
+        """Upload to a new, linkable unnamed file, so that no client sees partial contents."""
         reply = await create_inode(self._core.meta, request)
         file = self._core.open_files.open_made(reply.attributes)
         try:
@@ -125,12 +125,12 @@ class Uploads:
             self._core.open_files.released(file)
 
     async def keep(self, inode: int) -> str:
-        """Keep the bytes of a file in the cache directory, for people; the path there. From now on
-        the file has the servers' content here."""
+        """Quarantine the data of a file for the user, and return its path in the cache directory.
+        The file then shows the remote contents."""
         container = self._containers.newest(inode)
         if container is None:
             return ""
-        if container.openings:  # who has it open goes on using it
+        if container.openings:  # open handles continue to use it
             container = await self._copy(container)
         await container.sync()
         return self._containers.give_away(container)
@@ -146,7 +146,7 @@ class Uploads:
     # --- comparing
 
     async def is_equal(self, inode: int, there: Attributes) -> bool:
-        """Whether a file on the servers has the same bytes as this machine's version."""
+        """Whether a remote file has the same contents as the local version."""
         container = self._containers.newest(inode)
         size = 0 if container is None else container.size
         if there.kind is not Kind.FILE or there.size != size:
@@ -179,7 +179,7 @@ class Uploads:
         return list(aligned(ours + theirs, container.size))
 
     async def _theirs(self, file: File, there: Attributes, start: int, end: int) -> bytes:
-        """Bytes of a file on the servers; LAYOUT_CHANGED if it changes meanwhile."""
+        """Read a range of a remote file; LAYOUT_CHANGED if it changes meanwhile."""
         found = b"".join(await self._core.reader.fetch(file, start, end))
         if file.version != there.data_version:
             raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
@@ -196,11 +196,12 @@ class Uploads:
         version: int,
         sending: Callable[[int, int], None],
     ) -> Merged | None:
-        """If both machines have only appended text to a file, put this one's behind that of the
-        others; None: that is not so.
+        """If both sides have only appended text to a file, add the local text after the remote
+        text. Otherwise return None.
 
-        The result is also the newest content here, as ``version``, unless more was written here
-        meanwhile. ``sending``: is told where so many bytes will be, before they are sent.
+        The result also becomes the newest local contents, as ``version``, unless the file was
+        written again meanwhile. ``sending`` is called with the offset and length of the text before
+        it is sent.
         """
         container = self._containers.newest(inode)
         before_bytes, sent_at, sent_bytes = appended
@@ -222,7 +223,7 @@ class Uploads:
         if theirs.endswith(tail) and there.mtime_ns == mtime_ns:
             sent_at, sent_bytes = len(theirs) - len(tail), len(tail)  # the reply was lost
         is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
-        if is_sent:  # so it was, and others have appended more since
+        if is_sent:  # it arrived, and other clients have appended more since
             tail = tail[sent_bytes:]
         elif not before_bytes:
             return None
@@ -244,8 +245,8 @@ class Uploads:
         return Merged(published, is_newest)
 
     def _new(self, inode: int, content: Buffer, version: int) -> Container:
-        """A container that is not found after a restart. This machine's version counts until the
-        servers have the new one."""
+        """Create a container that does not survive a restart. The local version stays valid until
+        the servers have the merged one."""
         container = self._containers.make(inode, version)
         container.put(0, [content])
         self._containers.settle(container, version, None)
@@ -253,8 +254,8 @@ class Uploads:
 
 
 def _may_be_appended(container: Container, there: Attributes, appended: Appended) -> bool:
-    """Whether both may have appended. An empty file had nothing to append to, unless this machine
-    has sent something; and who has the file open here would replace the result."""
+    """Whether both sides may have appended. An empty base does not qualify, unless this mount has
+    sent something. Nor does a locally open file, whose writer would overwrite the result."""
     return (
         bool(appended.before_bytes or appended.sent_bytes)
         and appended.before_bytes < min(container.size, there.size)

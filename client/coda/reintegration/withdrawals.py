@@ -1,7 +1,7 @@
-"""Takes a group (`groups.py`) out of the offline log when the servers must not apply it.
+"""Removes a group (`groups.py`) from the offline log when the servers must not apply it.
 
-The files on the servers keep their names, also in this machine's tree. This machine's files become
-a new set under a conflict name, or stay in the cache directory if the servers have refused them.
+The remote files keep their names, also in the local tree. The local files become a new set under a
+conflict name, or are quarantined in the cache directory if the servers have refused them.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class Withdrawals:
         self._settle = settle
 
     def fork(self, files: FileSet, group: Group, found: Found, name: bytes) -> None:
-        """Both sides have changed a set. This machine's files get ``name`` and its suffixes, and
-        are logged as new files. Programs that have them open go on with them."""
+        """Fork a set that both sides have changed. The local files get ``name`` with its suffixes,
+        and are logged as new files. Programs that have them open continue to use them."""
         copy = files._replace(name=name)
         new_place = dict(zip(files.places, copy.places, strict=False))
         ours = {
@@ -59,7 +59,8 @@ class Withdrawals:
         self._log.keep_bases({directory for directory, _ in group.after})
         for inode in set(ours.values()) - group.created:
             theirs = self._numbers.there(inode)
-            self._numbers.add(inode, self._log.next_inode())  # a number that no server knows
+            # a number that does not exist on the servers
+            self._numbers.add(inode, self._log.next_inode())
             self._numbers.add(self._log.next_inode(), theirs)
         logged: set[int] = set()
         for place, inode in ours.items():
@@ -114,7 +115,7 @@ class Withdrawals:
         )
 
     async def refuse(self, group: Group, found: Found, error: TideError) -> None:
-        """The servers have refused a group, whose changes are handed out."""
+        """Withdraw a group that the servers have refused. Its changes must be frozen in the log."""
         written = [
             (place, inode)
             for place, inode in group.after.items()
@@ -142,7 +143,7 @@ class Withdrawals:
         return own | group.changes.keys()
 
     def _withdraw(self, numbers: Collection[int], found: Mapping[Place, Any]) -> None:
-        """Remove changes from the log, and show the servers' files under the names ``found``."""
+        """Remove changes from the log, and show the remote files under the entries ``found``."""
         settled: dict[int, Base | None] = {}
         for directory, _ in found:  # the new names give it a version that the servers never had
             known = self._tree.inode(directory)

@@ -1,1 +1,1 @@
-"""The part of a mount in resolving conflicts: finds the versions, and changes only those."""
+"""The mount's part in resolving conflicts: finds the recorded versions, and changes only those."""

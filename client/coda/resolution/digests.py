@@ -1,6 +1,6 @@
-"""One number for the versions of several files: the companions in a set, or a directory tree.
+"""Computes one digest over the versions of several files: a set's companions, or a directory tree.
 
-A conflict records it when reintegration has sent all files. ``resolve`` computes it again.
+A conflict records the digest when reintegration has sent all files. ``resolve`` recomputes it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Digests:
     """Computes digests, which are never 0."""
 
     def __init__(self, meta: MetaServers, there: Callable[[int], int]) -> None:
-        """``there``: gives the servers' number of an inode in a reply of ``meta``."""
+        """``there`` returns the remote number of an inode in a reply of ``meta``."""
         self._meta = meta
         self._there = there
 
@@ -78,14 +78,15 @@ class Digests:
 
 
 def has_tree(conflict: Conflict) -> bool:
-    """Whether this machine's version is a directory that ``theirs`` deletes with its content."""
+    """Whether the local version is a directory, which choosing the remote version deletes
+    recursively."""
     ours = conflict.our_version
     return ours is not None and ours.kind is Kind.DIRECTORY and conflict.our_place != conflict.place
 
 
 async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) -> None:
-    """Fix the versions of the conflicts that no logged change affects any more. ``meta``: the
-    servers themselves."""
+    """Finalise the versions of the conflicts that no logged change affects any more. ``meta``: the
+    real servers."""
     for number in local.conflicts.pending():
         await trio.lowlevel.checkpoint()
         conflict = local.conflicts.get(number)
@@ -123,7 +124,7 @@ async def _with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
 
 
 async def _direct(meta: MetaServers, place: Place | None) -> tuple[int, bytes] | None:
-    """The parent directory and the last name of a place."""
+    """Resolve a conflict's entry to its parent directory and last path component."""
     if place is None:
         return None
     directory, (*parents, name) = place.directory, place.name.split(b"/")

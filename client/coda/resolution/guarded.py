@@ -1,4 +1,4 @@
-"""Changes that take effect only if the files still have the versions that the caller has seen."""
+"""Applies changes only if the files still have the versions that the caller has seen."""
 
 from __future__ import annotations
 
@@ -57,8 +57,9 @@ class Guarded:
     # --- names
 
     async def change_names(self, changes: Sequence[NameChange]) -> bool:
-        """See ``ChangeNames``. A second session claims all inodes, checks them, and sends the
-        changes. So the mount's caches are recalled as for a change by any other client."""
+        """See ``ChangeNames``. A second session acquires write leases on all inodes, checks them,
+        and sends the changes. The mount's leases are thus recalled as for a change by any other
+        client."""
         if self._servers.emulates:
             return False
         names = [one for change in changes for one in (change.source, change.target) if one]
@@ -114,7 +115,7 @@ class Guarded:
                     await core.meta.call(SetAttributes(made.inode, mtime_ns=redo.mtime_ns))
         return True
 
-    # --- bytes
+    # --- file data
 
     async def replace_content(self, target: Located, source: str, mtime_ns: int | None) -> None:
         """See ``ReplaceContent``. Offline the new content is logged, with its base version."""
@@ -124,7 +125,7 @@ class Guarded:
             await self._fill(container, source)
             await self._publish(container, target, mtime_ns)
         except BaseException:
-            self._containers.settle(container, 0, None)  # of no version, so it is deleted
+            self._containers.settle(container, 0, None)  # no version, so it is deleted
             raise
         finally:
             self._containers.leave(container)

@@ -20,14 +20,14 @@ UNVERIFIED = "the record has only a path, so {} may not be the file that was in 
 
 
 class Versions(NamedTuple):
-    """The name in conflict, and the name of this machine's version, if the servers have one."""
+    """The entry in conflict, and the entry of the local version if that is on the servers."""
 
     name: Found
     copy: Found | None
 
 
 class Inspector:
-    """Serves one request."""
+    """Inspects conflicts for one request."""
 
     def __init__(
         self, servers: DisconnectableServers, locator: Locator, in_mount: Callable[[str], str]
@@ -40,7 +40,7 @@ class Inspector:
         self._digests = Digests(servers, servers.numbers.there)
 
     async def versions(self, conflict: Conflict) -> Versions:
-        """Where both versions are now."""
+        """Locate both versions."""
         locator = self._locator
         if conflict.place is None:
             name = await locator.by_display_path(self._in_mount(conflict.path))
@@ -56,19 +56,19 @@ class Inspector:
         if self._is(name, conflict.our_version):  # its companions may not have followed it yet
             return Versions(name, await locator.find(conflict.our_place, None))
         copy = await locator.find(conflict.our_place, conflict.our_version)
-        if copy == name:  # their version was moved over ours
+        if copy == name:  # the remote version was moved over the local one
             name = await locator.find(conflict.place, None)
         return Versions(name, copy)
 
     async def state(
         self, conflict: Conflict, versions: Versions, entry: ConflictEntry, cache: str
     ) -> ConflictState:
-        """All that ``resolve`` needs to know."""
+        """Collect the state that ``resolve`` needs."""
         name, copy = versions
         ours = conflict.our_version
         is_vacant = copy is not None and copy.attributes is None
         has_ours = is_vacant and self._is(name, ours)
-        # Until the directory is listed again, the name leads to this machine's version here.
+        # Until the directory is listed again, the cached entry refers to the local version.
         if copy not in (None, name) and self._is(name, ours) and self._servers.emulates:
             raise TideError(Code.NOT_CACHED, "the directory as reintegration has left it")
         is_removed = False
@@ -119,7 +119,7 @@ class Inspector:
 
     async def _new_companions(self, versions: Versions) -> list[Companion]:
         """A database that was closed at the time of the conflict may be in use now."""
-        with suppress(TideError):  # offline, the cached names have to do
+        with suppress(TideError):  # offline, only cached entries are available
             found = await self._companions(versions, SUFFIXES)
             if any(one.theirs.inode or one.ours.inode for one in found):
                 return found
@@ -190,11 +190,11 @@ def _is_empty_file(found: Found) -> bool:
 
 
 def _changes_by_times(conflict: Conflict, versions: Versions) -> list[str]:
-    """The checks for a record without versions.
+    """Check a record that has no versions, by timestamps.
 
     The name of a conflict copy is unique, so a copy at its path confirms the directory. The copy's
     ctime is the time of the conflict on the servers' clock, and its mtime is that of the logged
-    change on this machine's clock. Without a copy nothing can be verified.
+    change on the local clock. Without a copy nothing can be verified.
     """
     name, copy = versions
     theirs = name.attributes

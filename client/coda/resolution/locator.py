@@ -33,14 +33,14 @@ class Found(NamedTuple):
     attributes: Attributes | None = None
 
     def located(self) -> Located:
-        """The same as a message."""
+        """Convert to a ``Located`` message."""
         now = self.attributes
         inode = () if now is None else (now.inode, now.kind, now.data_version, now.links, now.size)
         return Located(self.path, self.directory, self.name, *inode)
 
 
 class Locator:
-    """Serves one request, and caches directories for that time. Works offline, too."""
+    """Locates files for one request, caching directories for its duration. Works offline too."""
 
     def __init__(self, servers: DisconnectableServers, tree: Tree, root: int) -> None:
         """``root``: the inode at the mount point."""
@@ -52,7 +52,8 @@ class Locator:
         self._names: dict[int, dict[int, bytes]] = {}
 
     async def find(self, place: Place, version: Attributes | None) -> Found:
-        """What has a recorded name. If nothing has: the recorded inode under its new name."""
+        """Look up a recorded entry. If it does not exist, search for the recorded inode's new
+        name."""
         found = await self.below(self._numbers.here(place.directory), place.name)
         if found.attributes is not None or version is None:
             return found
@@ -61,7 +62,7 @@ class Locator:
         return found
 
     async def below(self, directory: int, relative: bytes) -> Found:
-        """What has a path relative to a directory."""
+        """Resolve a path relative to a directory."""
         path = await self._path(directory)
         if path is None:
             return Found()
@@ -77,7 +78,7 @@ class Locator:
         return Found(path, directory, name, await lookup(self._servers, directory, name))
 
     async def by_display_path(self, path: str) -> Found:
-        """What has a path from the mount point, in which bytes may be escaped."""
+        """Resolve a path from the mount point, in which bytes may be escaped."""
         if not path.startswith("/"):
             return Found()
         literal = path[1:].encode()
@@ -109,7 +110,7 @@ class Locator:
         return None
 
     async def _path(self, directory: int) -> bytes | None:
-        """None: the directory was removed, or is outside the mount."""
+        """The path of a directory; None if it was removed or is outside the mount."""
         chain: list[tuple[int, bytes]] = []
         while directory not in self._paths:
             parent = await lookup(self._servers, directory, b"..") if directory else None

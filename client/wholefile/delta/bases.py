@@ -1,8 +1,8 @@
-"""Guesses the *basis* of a delta transfer: the file from which a new version was probably made.
+"""Guesses the *basis* of a delta transfer: the file from which a new version probably derives.
 
-A program that saves by renaming closes the new file before the rename tells which file it replaces,
-and other mounts see only that a name has another inode. So candidates are chosen by size and
-directory, and tested with probes (`probes.py`).
+A program that saves by renaming closes the new file before the rename reveals which file it
+replaces, and other mounts see only that a name has another inode. So candidates are chosen by size
+and directory, and tested with probes (`probes.py`).
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ from .local import LocalFile
 CACHED_MAX = 4
 SIBLINGS_MAX = 2
 NAMES_MAX = 2_000
-"""So many names of a directory are searched for siblings."""
+"""The number of entries of a directory that are searched for siblings."""
 
 
 class Bases(Protocol):
     """The candidates for the transfers of one client, the most likely first."""
 
     async def on_servers(self, container: Container) -> list[int]:
-        """For an upload: inodes, by the numbers that the client's requests use."""
+        """The candidates for an upload, by the inode numbers that the client's requests use."""
         ...
 
     def cached(self, inode: int, size: int) -> list[Container]:
-        """For the fetch of a file of this size."""
+        """The candidates for fetching a file of this size."""
         ...
 
 
 def lookalike(container: Container, candidates: list[Container]) -> Container | None:
-    """The first cached file that the servers have, too, and that resembles the container."""
+    """The first cached file that is also on the servers and resembles the container."""
     others = [
         one
         for one in candidates
@@ -83,7 +83,7 @@ class MountBases:
         return list(dict.fromkeys(found))
 
     def has_lookalike(self, container: Container) -> bool:
-        """Whether a delta upload is likely to save bytes; without a request."""
+        """Whether a delta upload is likely to reduce the transfer. Sends no request."""
         is_possible = fingerprints.IS_AVAILABLE and is_large(container.data.bytes)
         return is_possible and self._lookalike(container) is not None
 
@@ -95,7 +95,7 @@ class MountBases:
         return 0 if known is None else known.parent
 
     def _near(self, inode: int, size: int) -> list[Container]:
-        """Containers of similar size; last those that are known to be in another directory."""
+        """Containers of similar size, with those known to be in another directory last."""
         likely = (0, self._parent(inode))
         near = self._containers.by_size.near(size)
         return sorted(near, key=lambda one: self._parent(one.inode) not in likely)

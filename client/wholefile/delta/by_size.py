@@ -1,4 +1,4 @@
-"""Large containers by their size: an edit seldom changes the size of a large file by much."""
+"""Indexes large containers by size: an edit seldom changes the size of a large file by much."""
 
 from heapq import nsmallest
 from itertools import count
@@ -9,13 +9,13 @@ from ....fs.limits import DELTA_MAX_BYTES, DELTA_MIN_BYTES
 from ..container import Container
 
 NEIGHBOURS = 32
-"""So many containers on each side of a size are considered."""
+"""The number of containers that are considered on each side of a size."""
 RETIRED_PART = 4
-"""Containers of removed files take at most this part of the cache."""
+"""Containers of removed files take at most this fraction (1/n) of the cache."""
 
 
 def is_large(data_bytes: int) -> bool:
-    """Whether a file with so much data takes part in delta transfers."""
+    """Whether a file with this much data takes part in delta transfers."""
     return DELTA_MIN_BYTES <= data_bytes <= DELTA_MAX_BYTES
 
 
@@ -25,32 +25,32 @@ def is_similar(size: int, other: int) -> bool:
 
 
 class BySize:
-    """The complete large containers of a mount, also those of files that were removed elsewhere."""
+    """The complete large containers of a mount, including those of remotely removed files."""
 
     def __init__(self) -> None:
         self._sorted = SortedDict()
         self._keys: dict[Container, tuple[int, int]] = {}
         self._numbers = count()
         self._retired: dict[Container, None] = {}
-        """Those of removed files, the oldest first."""
+        """The containers of removed files, oldest first."""
 
     def add(self, container: Container) -> None:
-        """The container is complete, at its present size."""
+        """Index a complete container at its current size."""
         self.discard(container)
         if is_large(container.data.bytes):
             key = self._keys[container] = container.size, -next(self._numbers)
             self._sorted[key] = container
 
     def discard(self, container: Container) -> None:
-        """The container is gone."""
+        """Remove a container from the index."""
         self._retired.pop(container, None)
         key = self._keys.pop(container, None)
         if key is not None:
             del self._sorted[key]
 
     def retire(self, container: Container, cache_bytes: int) -> list[Container]:
-        """The file of a container was removed. Returns the containers of removed files that are not
-        worth keeping, which may include this one."""
+        """Record that the file of a container was removed. Return the containers of removed files
+        that are not worth keeping, which may include this one."""
         if container not in self._keys or container.data.bytes > cache_bytes // RETIRED_PART:
             return [container]
         self._retired[container] = None

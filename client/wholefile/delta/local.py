@@ -1,4 +1,4 @@
-"""A container as a delta transfer looks at it."""
+"""Reads a container for a delta transfer."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from .probes import PROBE_BYTES, Sample, positions
 
 
 class LocalFile:
-    """Has a descriptor of its own, so the container may be renamed or evicted meanwhile, and does
-    not count as used. Its bytes may change as well: who uses them checks their fingerprints."""
+    """A container opened through a separate descriptor, so it may be renamed or evicted meanwhile,
+    and does not count as used. Its data may change too: the caller must check the fingerprints."""
 
     def __init__(self, container: Container) -> None:
         self.size = container.size
@@ -24,7 +24,7 @@ class LocalFile:
         self._file.close()
 
     async def read(self, offset: int, length: int) -> bytes:
-        """The bytes, fewer at the end of the file."""
+        """Read data, less at the end of the file."""
         found = self._file.read_nowait(offset, length)
         return await self._file.read(offset, length) if found is None else found
 
@@ -43,7 +43,7 @@ class LocalFile:
         return False
 
     def resembles_nowait(self, sample: Sample) -> bool:
-        """The same, as far as the page cache tells."""
+        """Whether the part of the file in the page cache has one of the probes."""
         return any(
             probe in (self._file.read_nowait(offset, length) or b"")
             for probe, offset, length in sample.searches(self.size)

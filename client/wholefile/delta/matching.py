@@ -10,7 +10,7 @@ from ...cache.intervals import IntervalSet
 from .remote import together
 
 SEGMENTS_PER_TURN = 4096
-"""Other tasks run after so many segments."""
+"""Matching yields to other tasks after this many segments."""
 
 
 class Segmented(Protocol):

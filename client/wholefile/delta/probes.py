@@ -1,7 +1,7 @@
-"""A cheap guess whether two files have bytes in common, before all their bytes are fingerprinted.
+"""Cheaply guesses whether two files have data in common, before they are fingerprinted.
 
-A few short *probes* of one file are searched for in the other one, near the same distance from the
-start and from the end. A wrong guess costs time or bytes, never correctness.
+A few short *probes* of one file are searched for in the other, near the same distance from the
+start and from the end. A wrong guess costs time or bandwidth, never correctness.
 """
 
 from collections.abc import Iterator, Sequence
@@ -44,7 +44,7 @@ class Sample:
             self._probes[offset] = probe
 
     def searches(self, size: int) -> Iterator[tuple[bytes, int, int]]:
-        """Each probe, with offset and length of where it may be in a file of this size."""
+        """Each probe, with the offset and length of its search window in a file of this size."""
         reach = min(REACH_MAX_BYTES, max(REACH_MIN_BYTES, size // 256))
         growth = size - self._size
         for offset, probe in sorted(self._probes.items()):

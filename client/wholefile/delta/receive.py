@@ -1,4 +1,4 @@
-"""Delta fetch: a new container gets from cached files what they have, and leaves out the holes."""
+"""Delta fetch: fills a new container from similar cached files, and skips holes."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from .remote import RemoteFile, find_remote
 log = logging.getLogger(__name__)
 
 SEGMENTS_PER_TURN = 32
-"""Other tasks run after so many segments were copied."""
+"""Copying yields to other tasks after this many segments."""
 
 
 async def without_holes(backend: Backend, file: File, ranges: list[Range]) -> list[Range]:
     """The ranges of a large file, without the pieces that are holes within chunks. Chunkservers of
-    release 0.2 do not tell: then all ranges."""
+    release 0.2 do not report holes: then all ranges are returned."""
     if sum(end - start for start, end in ranges) < SPARSE_MIN_BYTES:
         return ranges
     try:
@@ -50,16 +50,16 @@ async def _find(backend: Backend, file: File) -> RemoteFile:
 
 
 class DeltaReceiver:
-    """For all fetches of one client."""
+    """Performs the delta fetches of one client."""
 
     def __init__(self, backend: Backend, bases: Bases) -> None:
         self._backend = backend
         self._bases = bases
 
     async def fill(self, file: File, container: Container, ranges: list[Range]) -> list[Range]:
-        """Put into the container what a cached file has of these ranges. Returns the ranges that
-        remain to be fetched: after a failure, all that were not filled. The caller must check that
-        the file did not change meanwhile."""
+        """Copy into the container the parts of these ranges that a cached file has. Return the
+        ranges that remain to be fetched: after a failure, all that were not filled. The caller must
+        check that the file did not change meanwhile."""
         remaining = IntervalSet(ranges)
         if not (fingerprints.IS_AVAILABLE and is_large(remaining.bytes)):
             return ranges
@@ -95,8 +95,8 @@ class DeltaReceiver:
 
 
 async def _choose(file: File, sample: Sample, candidates: list[Container]) -> Container | None:
-    """The first candidate that resembles the sample. If the probes tell nothing, the previous
-    version of the file."""
+    """The first candidate that resembles the sample; without usable probes, the previous version of
+    the file."""
     for candidate in candidates:
         if not candidate.data:  # evicted meanwhile
             continue

@@ -1,6 +1,6 @@
-"""One version of a file on the chunkservers, as a delta transfer looks at it.
+"""Reads one version of a file on the chunkservers for a delta transfer.
 
-Nothing here is retried or cached: after a failure the whole file is transferred instead.
+Nothing is retried or cached: after a failure the whole file is transferred instead.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def together(jobs: Iterable[Job], at_once: int = CONTAINER_PIECES_IN_FLIGH
 
 
 class RemoteFile:
-    """Made by ``find_remote``. ``chunks``: by index; none if the bytes are in the inode."""
+    """A remote file, created by ``find_remote``. ``chunks``: by index; empty for inline data."""
 
     def __init__(self, backend: Backend, size: int, version: int, chunks: list[ChunkPlace]) -> None:
         self._servers = backend.chunks
@@ -112,7 +112,7 @@ class RemoteFile:
             found += more
             if end == last or not more or more[-1].end < end:
                 return found
-            start = found.pop().start  # the end of the request has cut it, not its content
+            start = found.pop().start  # its boundary is the end of the request, not content-defined
 
 
 async def find_remote(backend: Backend, inode: int) -> RemoteFile:

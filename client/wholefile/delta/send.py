@@ -1,4 +1,4 @@
-"""Delta upload: the chunkservers fill a staging file with the bytes that they have already."""
+"""Delta upload: the chunkservers fill a staging file with data that they already have."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class _Plan(NamedTuple):
 
 
 class DeltaSender:
-    """For all uploads of one client."""
+    """Performs the delta uploads of one client."""
 
     def __init__(self, core: Core, bases: Bases) -> None:
         self._backend = core.backend
@@ -88,7 +88,7 @@ class DeltaSender:
         return _Plan(basis, seed, await _by_chunk(found), zeros)
 
     async def _choose(self, ours: LocalFile, candidates: Iterable[int]) -> RemoteFile | None:
-        """The first candidate that resembles the file, else one whose probes tell nothing."""
+        """The first candidate that resembles the file; otherwise one without usable probes."""
         undecided = None
         for inode in candidates:
             try:
