@@ -90,8 +90,8 @@ async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Lo
     ancestors.tidy(local.conflicts.bases())
     if left:
         detail = (
-            f"the cache folder was that of another cluster, and {count} changes in it had not"
-            f" reached its servers. {left}.txt in the cache folder describes them"
+            f"the cache directory belonged to another cluster, and {count} changes in it had not"
+            f" reached its servers. {left}.txt in the cache directory describes them"
         )
         _tell(ports, local, "/", left, detail)
     return local, containers
@@ -128,13 +128,13 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
     containers.sync_log = journal.sync
 
     def damaged(container: Container, ours: str) -> None:
-        detail = f"what was written here is damaged on this machine's disk. It is kept as {ours}"
+        detail = f"the unsent data is damaged on the local disk. It is kept as {ours}"
         _tell(ports, local, local.tree.path(container.inode), ours, detail)
 
     def outdated(container: Container, ours: str) -> None:
         detail = (
-            "it was changed elsewhere after somebody here had written and synced what could not be"
-            f" published any more. That is kept as {ours}"
+            "it was changed elsewhere before synced local writes were published. They are kept as"
+            f" {ours}"
         )
         _tell(ports, local, local.tree.path(container.inode), ours, detail)
 
@@ -153,8 +153,8 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
     kept = await left.settle()
     for inode, ours in left.unsynced:
         detail = (
-            "this machine stopped while the file was written and before it was synced. The file is"
-            f" as it was before, and what is left of that is kept as {ours}"
+            "this machine stopped before writes to the file were synced. The file has its earlier"
+            f" contents, and the remains of the writes are kept as {ours}"
         )
         _tell(ports, local, local.tree.path(inode), ours, detail)
     if kept:
@@ -166,7 +166,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
             local.conflicts.correct, local.conflicts.told(), ports.disk.exists
         )
     for ours in local.conflicts.untold(containers.kept_aside()):
-        _tell(ports, local, "/", ours, f"what was written here could not be used. It is in {ours}")
+        _tell(ports, local, "/", ours, f"locally written data could not be used. It is in {ours}")
     if not journal.is_same_boot:
         journal.is_settled = True
         await journal.sync()

@@ -116,7 +116,7 @@ class Recovery:
         inode = container.inode
         try:
             await self._published(container)
-            log.info("inode %d: what was synced is published", inode)
+            log.info("inode %d: the synced writes are published", inode)
         except TideError as error:
             if may_wait and error.code in _FULL:
                 return False
@@ -126,8 +126,8 @@ class Recovery:
                 return True
             self._containers.outdated(container, path)
             log.warning(
-                "inode %d was changed elsewhere since somebody here wrote and synced what could not"
-                " be published any more (%s): that is kept in the cache's folder, as %s",
+                "inode %d was changed elsewhere before synced local writes were published (%s):"
+                " they are kept in the cache directory, as %s",
                 inode,
                 error,
                 path,

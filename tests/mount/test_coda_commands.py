@@ -216,7 +216,7 @@ def test_conflicts_are_shown_and_resolved(laptop, office, conflicting):
 def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
     office.write_text("a long journey")
     assert laptop.file.stat().st_size == 14
-    assert "lacks its bytes" in laptop.cluster.call("why", laptop.file).stdout
+    assert "lacks its data" in laptop.cluster.call("why", laptop.file).stdout
     said = laptop.cluster.call("hoard", "add", laptop.file, "--priority", "7").stdout
     assert f"tidefs hoard walk {laptop.point}" in said
     (line,) = json.loads(laptop.cluster.call("hoard", "list", laptop.point, "--json").stdout)[

@@ -118,7 +118,7 @@ def test_no_cache_below_the_mount_itself(make_cluster, stage, tidefs_command):
     words = ("--mode", "afs", "-o", f"cache_dir={stage}/one/cache")
     said = tidefs_command("mount", cluster.directory, stage / "one", *words, check=False)
     assert said.returncode != 0
-    assert "name a folder on a local disk" in said.stderr
+    assert "choose a directory on a local disk" in said.stderr
 
 
 # --- what the kernel reads by itself

@@ -37,7 +37,7 @@ def _nothing_is_lost(caplog):
     """A mount logs each change that it has acknowledged and the servers have refused."""
     yield
     said = [one.getMessage() for one in caplog.get_records("call") if one.levelno > logging.INFO]
-    assert not [one for one in said if "done here already" in one or "are lost" in one]
+    assert not [one for one in said if "applied locally" in one or "are lost" in one]
     assert not [one for one in said if "not as predicted" in one]
 
 

@@ -77,7 +77,7 @@ class HandOver:
                     self._containers.protect(container)
                     kept.append(container)
             except TideError as error:  # a local disk error
-                log.error("what was written to inode %d is lost: %s", inode, error)
+                log.error("the writes to inode %d are lost: %s", inode, error)
                 self._metadata.not_as_believed([inode], error)
         return kept
 

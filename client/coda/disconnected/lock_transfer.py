@@ -101,7 +101,7 @@ class LockTransfer:
         except TideError as error:
             if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
                 raise
-            log.warning("a lock of this machine is lost: %s", error)
+            log.warning("a local lock is lost: %s", error)
             return None
 
     def give(self, session: int) -> None:

@@ -65,9 +65,9 @@ class Overview:
         if known is None:
             return "its attributes"
         if known.kind is Kind.DIRECTORY and not self._tree.is_complete(inode):
-            return "some of its names"
+            return "some of its entries"
         if known.kind is Kind.FILE and known.size and not version_held:
-            return "its bytes"
+            return "its data"
         if known.kind is Kind.FILE and known.size and version_held != known.data_version:
-            return "its newest bytes"
+            return "its newest data"
         return ""

@@ -339,7 +339,7 @@ class DisconnectableServers:
             if change.made_inode:
                 self.numbers.not_there(change.made_inode)
         for lost in self._emulator.take_over(changes, sent):
-            log.error("a locally applied change is lost: %s", lost)
+            log.error("a change that was already applied locally is lost: %s", lost)
         for change in changes:
             if change.made_inode and not self._emulator.log.touches(change.made_inode):
                 self.numbers.forget(change.made_inode)  # it was removed, too
@@ -752,7 +752,7 @@ class DisconnectableServers:
                         break
                     await trio.sleep(LEARN_MS / 1000)  # the change is still under way
             except TideError as error:
-                log.debug("inode %d was changed by others: %s", inode, error)
+                log.debug("cannot refresh inode %d after a remote change: %s", inode, error)
                 continue
             self._learner(request)(reply)
         self._learn(len(self._replies))

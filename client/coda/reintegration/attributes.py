@@ -30,8 +30,8 @@ def merged(
         else:
             shown = "{:#o}" if field == "mode" else "{}"
             conflicts.append(
-                f"{what} changed to {shown.format(ours)} here, and to {shown.format(theirs)} by"
-                " others"
+                f"{what} changed to {shown.format(ours)} locally, and to {shown.format(theirs)}"
+                " remotely"
             )
     for field, is_now in (("atime_ns", request.atime_now), ("mtime_ns", request.mtime_now)):
         time = time_ns if is_now else getattr(request, field)

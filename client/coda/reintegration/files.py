@@ -151,7 +151,7 @@ class Files:
     async def _replace(self, inode: int, before: Attributes, now: Attributes) -> None:
         if not may_still_write(before, now):
             await self._copy(
-                inode, Why.REFUSED, "others have taken away the permission to write it"
+                inode, Why.REFUSED, "another client revoked the permission to write it"
             )
             return
         known = self._tree.inode(inode)
@@ -168,7 +168,7 @@ class Files:
         if known is None or not known.links:
             return
         if not self._places.is_kept(inode):
-            lost = "what was written here is not on this machine any more: its cache was damaged"
+            lost = "the local writes are lost: the file cache was damaged"
             self._places.report(Why.REFUSED, self._places.place(inode), lost)
 
     async def append(self, inode: int, there: Attributes, old: int) -> Attributes | None:
@@ -240,7 +240,7 @@ class Files:
     async def _place_beside(self, inode: int, parent: int, name: bytes) -> Made | None:
         """Store the local version on the servers; None if the name already has equal contents."""
         known = self._tree.inode(inode)
-        assert known is not None, "it was changed here"
+        assert known is not None, "it was changed locally"
         home = await self._places.home(parent)
         request = Create(
             *(parent, name, Kind.FILE, known.mode, known.uid, known.gid, 0),
@@ -269,6 +269,6 @@ async def copy_xattrs(meta: MetaServers, tree: Tree, inode: int, there: int) -> 
                 raise
 
 
-REMOVED = "others have removed it: it stays"
-CHANGED_TOO = "others have changed it as well"
-TAKEN = "others have made something else of this name"
+REMOVED = "another client removed it: the local version is kept"
+CHANGED_TOO = "another client changed it as well"
+TAKEN = "another client created something else under this name"

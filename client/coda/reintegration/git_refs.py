@@ -201,7 +201,7 @@ class GitReferences:
         self._servers.corrected([directory])
         if is_conflict:
             place, theirs = (directory, name[-1]), await self._lookup(git, name)
-            detail = "others have changed it as well"
+            detail = "another client changed it as well"
             self._places.report(Why.UPDATE_UPDATE, place, detail, theirs=theirs, logged=last)
 
     # --- remote side

@@ -247,7 +247,7 @@ class GroupRules:
         if not self._sender.is_possible(plan):
             return False
         self._places.report(
-            Why.UPDATE_UPDATE, place, "others have moved and changed it", logged=place[1]
+            Why.UPDATE_UPDATE, place, "another client moved and changed it", logged=place[1]
         )
         return await self._sender.send(plan, {})
 

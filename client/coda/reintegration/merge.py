@@ -231,7 +231,7 @@ class Merger:
             detail = f"this name is for {self._places.path_of(inode)}, which the servers refused"
             self._places.report(Why.REFUSED, (parent, name), detail)
         else:
-            detail = "others have removed it, and this machine has no copy"
+            detail = "another client removed it, and it is not cached"
             self._places.report(Why.UPDATE_REMOVE, (parent, name), detail)
 
     # --- removed names
@@ -252,7 +252,7 @@ class Merger:
             there = await self._remote.attributes(change.target)
             if there is not None and self._is_loss(change.target, there):
                 others = "changed it" if self._is_changed(change.target, there) else ANOTHER_NAME
-                detail = f"it was removed here, and others have {others}: it stays"
+                detail = f"it was removed locally, and another client {others}: it is kept"
                 await self._note_stays(place, detail, change.target, there)
                 return
             reply = await self._claims.send(Unlink(directory.inode, name))
@@ -285,7 +285,7 @@ class Merger:
         if there is not None:
             if self._tree.find(request.parent, request.name) == self._numbers.here(there.inode):
                 return  # a later change, which is already applied, has put it there
-            detail = "it was removed here, and others have put something else there: it stays"
+            detail = "it was removed locally, and another client replaced it: the new one is kept"
             await self._note_stays((request.parent, request.name), detail, change.target, there)
             return
         now = await self._remote.attributes(change.target)
@@ -296,7 +296,7 @@ class Merger:
             return
         if now.links >= self._places.before(change.target, now).links:
             place = request.parent, request.name
-            detail = "it was removed here, and others have moved it: it stays"
+            detail = "it was removed locally, and another client moved it: it is kept"
             self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=now)
 
     async def _note_stays(
@@ -341,7 +341,7 @@ class Merger:
             except TideError as error:
                 if error.code is not Code.NOT_EMPTY:
                     raise
-                detail = "it was removed here, and has entries or snapshots of others: it stays"
+                detail = "it was removed locally, but has remote entries or snapshots: it is kept"
                 await self._note_stays(place, detail, change.target, there)
                 return
         self._places.moved(*place, None)
@@ -372,7 +372,10 @@ class Merger:
             if error.code is not Code.INVALID:
                 raise
             new = self._places.path(request.new_parent, request.new_name)
-            detail = f"it was moved to {new} here, and others have moved that into it: it stays"
+            detail = (
+                f"it was moved to {new} locally, but another client moved that directory into it:"
+                " it is not moved"
+            )
             self._places.report(Why.MOVED, old, detail)
 
     async def _leave_in_place(
@@ -388,7 +391,7 @@ class Merger:
         if not self._is_used_later(old):
             if has_name or change.displaced:
                 return False
-            detail = "it was removed here, and others have changed it: it stays"
+            detail = "it was removed locally, and another client changed it: it is kept"
             await self._note_stays(old, detail, inode, moved)
             self._left.add(inode)
             return True
@@ -536,7 +539,9 @@ class Merger:
                 if change.displaced:
                     await self._places.lost_name(change.displaced)
                 return  # it is already at the destination
-        detail = f"it was moved to {self._places.path(*new)} here, and others have moved it, too"
+        detail = (
+            f"it was moved to {self._places.path(*new)} locally, and another client moved it, too"
+        )
         self._places.report(Why.MOVED, old, detail, theirs=now)
 
     # --- attributes
@@ -558,14 +563,16 @@ class Merger:
         self._places.learn(request.inode, now)
         if conflicts:
             place = self._places.place_of(request.inode)
-            self._places.report(Why.UPDATE_UPDATE, place, "; ".join(conflicts) + ": theirs stay")
+            self._places.report(
+                Why.UPDATE_UPDATE, place, "; ".join(conflicts) + ": the remote values are kept"
+            )
 
     def _note_no_attributes(self, inode: int) -> None:
         """Handle a local attribute change of an inode that was removed remotely."""
         known = self._tree.inode(inode)
         if known is None or not known.links or inode in self._left:
             return
-        detail = "only its attributes were changed here, and others have removed or replaced it"
+        detail = "only its attributes were changed locally; another client removed or replaced it"
         self._places.report(Why.UPDATE_REMOVE, self._places.place_of(inode), detail)
 
     async def _set_xattr(self, request: SetXattr | RemoveXattr, change: LoggedChange) -> None:
@@ -582,9 +589,11 @@ class Merger:
             if theirs != ours:
                 is_same = base is None or base.attributes.change == now.change
                 if not is_same and theirs != known.get(request.name):
-                    detail = f"others have changed the attribute {request.name.decode()} as well"
+                    detail = f"another client changed the attribute {request.name.decode()} as well"
                     place = self._places.place_of(request.inode)
-                    self._places.report(Why.UPDATE_UPDATE, place, f"{detail}: theirs stays")
+                    self._places.report(
+                        Why.UPDATE_UPDATE, place, f"{detail}: the remote value is kept"
+                    )
                     return
                 there: Change[Any] = replace(request, inode=now.inode)
                 if isinstance(there, SetXattr):

@@ -28,7 +28,7 @@ from .remote import Remote
 
 NOWHERE = 0
 """Stands for an unknown directory."""
-MADE_AGAIN = "others have removed this directory; it was made again for what was changed in it here"
+MADE_AGAIN = "another client removed this directory; it was recreated for the local changes in it"
 _FINAL = frozenset({Code.OVER_QUOTA, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
 """The refusals after which a change is not retried."""
 
@@ -104,7 +104,7 @@ class Places:
         theirs = theirs or (ours.theirs if ours else None)
         has_own_work = why != Why.REFUSED and self._is_own_work(theirs, place)
         if has_own_work:
-            detail += "; their file is one that was written on this machine under another name"
+            detail += "; the remote file was written on this machine under another name"
         conflict = Conflict(
             *(why, self.path(*place), kept if copy is None else self.path(*copy), detail),
             time_ns=self.now_ns,
@@ -285,7 +285,7 @@ class Places:
         if not may_still_write(self.before(directory, now), now):
             raise TideError(
                 Code.ACCESS_DENIED,
-                f"others have taken away the permission to change {self.path_of(directory)}",
+                f"another client revoked the permission to change {self.path_of(directory)}",
             )
 
     async def make_again(self, directory: int, parent: int, name: bytes) -> int:
@@ -313,7 +313,7 @@ class Places:
                 made = await self.made(parent, home, name, make, is_directory)
             except TideError as error:
                 if error.code in _FINAL and self._conflicts.resolved(number):
-                    detail = f"others have removed it, and it could not be created again: {error}"
+                    detail = f"another client removed it, and it cannot be recreated: {error}"
                     self.report(Why.REFUSED, place, detail, redo=self.redo(Action.MKDIR, directory))
                 raise
             there = made.attributes

@@ -94,14 +94,16 @@ class Planner:
             subject = subject_of(change, request)
             is_removal = isinstance(request, Unlink | RemoveDirectory)
             if subject in removed and not is_removal:
-                found[at] = "others have removed it"
+                found[at] = "another client removed it"
             elif subject in written and self._loses_bytes(request):
                 is_same_size = isinstance(request, Publish) and request.size == now[subject].size
-                found[at] = "others have changed it" + is_same_size * ", unless the bytes are equal"
+                found[at] = (
+                    "another client changed it" + is_same_size * ", unless the contents are equal"
+                )
             elif change.displaced in written:
-                found[at] = "others have changed the file that it replaces"
+                found[at] = "another client changed the file that it replaces"
             elif not is_removal and not removed.isdisjoint(directories_of(request)):
-                found[at] = "others have removed the directory"
+                found[at] = "another client removed the directory"
         return found
 
     def _loses_bytes(self, request: Change[Any]) -> bool:
@@ -129,7 +131,7 @@ class Planner:
             old, new = (request.parent, request.name), (request.new_parent, request.new_name)
             is_first = old == (base.parent, base.name) and not self._numbers.is_only_here(inode)
             if is_first and not await has(*old, inode) and not await has(*new, inode):
-                found[at] = "others have moved it, too"
+                found[at] = "another client moved it, too"
 
         await each(look, range(len(changes)))
         return found
@@ -149,7 +151,7 @@ class Planner:
             inode = await self._questions.lookup(self._numbers.there(parent), name)
             is_known = self._log.touches(self._numbers.here(inode))  # an earlier change moves it
             if inode and not is_known and self._numbers.here(inode) != change.displaced:
-                found[at] = "others have made something of this name"
+                found[at] = "another client has taken this name"
 
         naming = (Create, MakeSymlink, Link, Rename)
         await each(look, [at for at, one in enumerate(requests) if isinstance(one, naming)])

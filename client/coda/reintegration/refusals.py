@@ -38,7 +38,7 @@ _SAID = {
     Create: "it could not be created",
     MakeDirectory: "the directory could not be created",
     MakeSymlink: "the link could not be created",
-    Link: "another name could not be made for it",
+    Link: "the hard link could not be created",
     Unlink: "it could not be removed",
     RemoveDirectory: "the directory could not be removed",
     Rename: "it could not be moved",
@@ -136,7 +136,7 @@ class Refusals:
         else:
             place, replaces = places.place(inode), places.based_on(inode)
         size = "" if known is None else f" ({format_size(known.size)})"
-        detail = f"what was written{size} could not be stored: {error}"
+        detail = f"the written data{size} could not be stored: {error}"
         if error.code is Code.OVER_QUOTA and known is not None and known.size > INLINE_MAX_BYTES:
             detail += " (including any part of the file that was sent)"
         places.report_kept(place, detail, inode, await self._uploads.keep(inode), replaces)

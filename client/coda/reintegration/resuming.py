@@ -59,7 +59,7 @@ class Uploader:
             async with container.still:
                 pass
         if self.containers.newest(container.inode) is not container:
-            raise TideError(Code.STALE_HANDLE, f"inode {container.inode} was just replaced here")
+            raise TideError(Code.STALE_HANDLE, f"inode {container.inode} was just replaced locally")
         async with self.frozen_together([container]) as (view,):
             yield view
 
@@ -217,7 +217,7 @@ class ResumingTransfers(Transfers):
         if self._uploader.containers.newest(inode) is not None:
             return
         if place is None or not self._uploader.tree.find(*place):
-            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed here")
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
 
 
 def _take(remaining: list[Range], count: int) -> list[Range]:

@@ -94,7 +94,7 @@ class Uploads:
         damaged."""
         container = self._containers.newest(inode)
         if container is None:
-            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed here")
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
         if not (container.verified or await self._containers.verify(container)):
             raise TideError(Code.CORRUPT, "the cached data")
         if not container.changed or container.mtime_ns is None:

@@ -100,13 +100,14 @@ class Withdrawals:
             copy = None
             why = Why.REMOVE_UPDATE
             detail = (
-                "it was removed or moved here, and others have changed it or its journal: it stays"
+                "it was removed or moved locally, and another client changed it or its journal:"
+                " it is kept"
             )
         elif copy.name == files.name:
-            why, detail = Why.UPDATE_REMOVE, "others have removed it: it stays"
+            why, detail = Why.UPDATE_REMOVE, "another client removed it: the local version is kept"
         else:
             why = Why.UPDATE_UPDATE if group.before[files.main] else Why.NAME_NAME
-            detail = "others have changed it or its journal as well; each version has its journal"
+            detail = "another client changed it or its journal too; each version has its journal"
         self._places.report(
             *(why, files.main, detail),
             theirs=found.get(files.main),

@@ -15,7 +15,7 @@ from ..disconnected.servers import DisconnectableServers
 from .digests import Digests, has_tree
 from .locator import Found, Locator
 
-THEIRS, OURS = "the version of the others", "this machine's version"
+THEIRS, OURS = "the remote version", "the local version"
 UNVERIFIED = "the record has only a path, so {} may not be the file that was in conflict"
 
 

@@ -246,7 +246,7 @@ async def test_a_later_format_is_refused(disk):
     later = content.replace(b"journal 1", b"journal 2", 1)
     put_back(disk, later)
     with pytest.raises(
-        TideError, match=r"later release of TideFS \(format 2.*name another"
+        TideError, match=r"later release of TideFS \(format 2.*use another"
     ) as found:
         await open_journal(disk, PATH)
     assert found.value.code is Code.NOT_SUPPORTED

@@ -37,7 +37,7 @@ async def test_changes_behind_damage_are_on_the_list_of_conflicts(ports):
     assert len(local.log) == 2
     ((_, conflict),) = local.conflicts.all()
     assert (conflict.kind, conflict.path) == ("damaged", "/")
-    assert "2 changes that no server has" in conflict.detail
+    assert "2 unsent changes" in conflict.detail
     assert [change.made for _, change in await unused_changes(ports.disk, conflict.ours)] == [4, 5]
     text = ports.disk.open(conflict.ours + ".txt")
     lines = (await text.read(0, 1 << 20)).decode().splitlines()

@@ -123,7 +123,8 @@ async def test_fsync_of_a_directory_says_that_a_rename_was_refused(
             assert await refused(mount.fsyncdir, handle) in (Code.NO_ENTRY, Code.STALE_VERSION)
             await mount.fsyncdir(handle)
     assert (
-        "Rename of 'draft' in directory 1, which was done here already, is refused" in caplog.text
+        "Rename of 'draft' in directory 1, which was already applied locally, is refused"
+        in caplog.text
     )
     caplog.clear()
 

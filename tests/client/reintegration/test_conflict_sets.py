@@ -39,4 +39,4 @@ async def test_a_changed_companion_is_noticed(autojump_clock, two, monkeypatch, 
             await bert.put(paths.get(change, f"{state.copy.path.decode()}.y"), b"later")
         (said,) = (await inspected(anna)).changes
         assert "companions" in said
-        assert ("this machine's" in said) == (change == "create ours")
+        assert ("the local version" in said) == (change == "create ours")

@@ -42,7 +42,8 @@ async def test_the_same_attribute_stays_as_others_have_set_it(autojump_clock, tw
     found, _, said = await both(two, setting(mode=0o600), setting(mode=0o640))
     assert found.mode == 0o640
     assert said == [
-        "the permissions were changed to 0o600 here, and to 0o640 by others: theirs stay"
+        "the permissions were changed to 0o600 locally, and to 0o640 remotely:"
+        " the remote values are kept"
     ]
 
 
@@ -127,7 +128,7 @@ async def test_extended_attributes_merge(autojump_clock, two):
 async def test_an_extended_attribute_stays_as_others_have_set_it(autojump_clock, two):
     _, found, said = await both(two, xattr(b"user.a", b"anna"), xattr(b"user.a", b"bert"))
     assert found == {b"user.a": b"bert"}
-    assert said == ["others have changed the attribute user.a as well: theirs stays"]
+    assert said == ["another client changed the attribute user.a as well: the remote value is kept"]
 
 
 async def test_the_bytes_of_others_are_cached_after_a_change_of_the_mode(autojump_clock, two):

@@ -393,7 +393,7 @@ async def test_status_compares_with_the_servers(autojump_clock, cluster):
         cached_bytes = mount.containers.bytes
         found = await mount.hoard.status()
         assert sorted(found.missing) == [
-            "/kept/0: only an older version is here",
+            "/kept/0: only an older version is cached",
             "/kept/below/new: it was not fetched yet",
         ]
         assert found.is_current
