@@ -1,4 +1,4 @@
-"""The ``tidefs`` command: its subcommands by name. Each module is imported when it is needed."""
+"""The ``tidefs`` command: dispatches to subcommands, importing each module on demand."""
 
 from importlib import import_module
 from typing import Any
@@ -15,36 +15,45 @@ COMMANDS = {
     "mount": (".commands.mount", "Mount a file system: tidefs mount SOURCE MOUNTPOINT"),
     "umount": (
         ".commands.umount",
-        "Unmount a file system, after everything is written to the servers",
+        "Unmount a file system, after flushing all writes to the servers",
     ),
-    "up": (".commands.up", "Start a cluster on this machine, stored in a folder"),
+    "up": (".commands.up", "Create or start a cluster on this machine"),
     "down": (".commands.down", "Stop a cluster on this machine"),
-    "status": (".commands.status", "Show servers, free space, missing copies and problems"),
+    "status": (".commands.status", "Show servers, free space, replication and health checks"),
     "fsck": (
         ".commands.fsck",
-        "Check names, counters, copies and checksums while files are used; --repair",
+        "Check metadata, replicas and checksums online, and optionally repair them",
     ),
     "cluster": (
         ".commands.cluster",
-        "Show the group of metaservers; add, remove or replace members",
+        "Show the metaserver group; add, remove or replace members",
     ),
     "maintenance": (
         ".commands.maintenance",
         "Take servers down for a limited time without re-replication",
     ),
     "backup": (".commands.backup", "Save the metadata of a cluster to a file, or restore it"),
-    "access": (".commands.access", "Let other machines use a cluster, and nobody else"),
-    "invite": (".commands.invite", "Invite another machine to have servers of a cluster"),
-    "join": (".commands.invite", "Have servers of another machine's cluster on this one"),
-    "volume": (".commands.volume", "Manage volumes: directories with a quota, copies and a mode"),
+    "access": (".commands.access", "Secure a cluster with mutual TLS; grant and revoke access"),
+    "invite": (".commands.invite", "Invite another machine to run servers of a cluster"),
+    "join": (
+        ".commands.invite",
+        "Join a cluster with an invitation, and start servers on this machine",
+    ),
+    "volume": (
+        ".commands.volume",
+        "Manage volumes: subtrees with a quota, a replica count and a mode",
+    ),
     "quota": (".commands.quota", "Limit the bytes and files of users and groups in a volume"),
-    "snapshot": (".commands.snapshot", "Keep directories as they are: .snapshots/NAME"),
+    "snapshot": (
+        ".commands.snapshot",
+        "Create, schedule, restore and remove snapshots of directories",
+    ),
     "trash": (".commands.trash", "List, restore and purge deleted files"),
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
     "du": (".commands.du", "Show the size of a directory tree, without walking it"),
-    "locks": (".commands.locks", "Show who holds file locks, and who waits for them"),
+    "locks": (".commands.locks", "List file locks, their holders and their waiters"),
     "clients": (".commands.clients", "List the clients of a cluster, or evict one"),
-    "stats": (".commands.stats", "Show the requests of a mount and its cache hits; --watch"),
+    "stats": (".commands.stats", "Show the request counts and cache hit rates of a mount"),
     "top": (".commands.top", "Show operations, bytes and latency by client and by volume, live"),
     "why": (
         ".commands.why",
@@ -52,16 +61,19 @@ COMMANDS = {
     ),
     "disconnect": (
         ".commands.connection",
-        "Let a mount in mode coda work without its servers",
+        "Take a mount in mode coda offline",
     ),
     "reconnect": (
         ".commands.connection",
-        "Let it use them again, and send what was changed meanwhile; --plan",
+        "Reconnect a mount in mode coda, and reintegrate its offline changes",
     ),
-    "hoard": (".commands.hoard", "Say which files a mount in mode coda always keeps here"),
+    "hoard": (
+        ".commands.hoard",
+        "Select the files that a mount in mode coda caches for offline use",
+    ),
     "conflicts": (
         ".commands.conflicts",
-        "Show and resolve what was changed here and elsewhere at the same time",
+        "List and resolve conflicts between offline and remote changes",
     ),
     "salvage": (".commands.salvage", "List and export unsent work, without servers or access"),
     "semantics": (
@@ -70,7 +82,7 @@ COMMANDS = {
     ),
     "install-helpers": (
         ".commands.install_helpers",
-        "Make TideFS known to mount(8), umount(8) and /etc/fstab; --systemd: write a service",
+        "Install the helpers for mount(8) and /etc/fstab, or a systemd service",
     ),
     "chunkserver": (
         ".commands.chunkserver",
@@ -79,33 +91,33 @@ COMMANDS = {
     "disk": (".commands.disk", "Show the disks of chunkservers; add, drain or remove them"),
     "metaserver": ("..metaserver.server", "Run one metaserver in the foreground"),
 }
-"""The module of each subcommand, and its line in ``tidefs --help``, which imports none."""
+"""The module of each subcommand and its summary, so that ``tidefs --help`` imports no module."""
 SERVER = "chunkserver", "..chunkserver.server"
-"""With --config this command is a server, and imports nothing that servers do not need."""
+"""With --config, this command runs a server and imports only what the server needs."""
 
 
 class Commands(click.Group):
     """A group that finds its subcommands in ``COMMANDS``."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All names, in the order of the help text."""
+        """Return the subcommand names in the order of the help text."""
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The click command with this name in its module."""
+        """Import and return the named subcommand, or None if it is unknown."""
         return _command(cmd_name, COMMANDS[cmd_name][0]) if cmd_name in COMMANDS else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The command that these words begin with, and the rest of them."""
+        """Return the subcommand that ``args`` begins with, and the remaining arguments."""
         options = [word.partition("=")[0] for word in args[1:]]
         if args[0] == SERVER[0] and "--config" in options:
             return args[0], _command(*SERVER), args[1:]
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the subcommand; errors become a sentence and an exit code."""
+        """Run the subcommand, and convert its errors to a message and an exit code."""
         try:
             return super().invoke(ctx)
         except TideError as error:
@@ -118,13 +130,13 @@ class Commands(click.Group):
             raise Failure(Exit.INTERRUPTED, "interrupted") from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The list in ``--help``."""
+        """Write the list of subcommands for ``--help``."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, line) for name, (_, line) in COMMANDS.items()])
 
 
 def _command(name: str, module_name: str) -> click.Command:
-    """The click command with this name in a module."""
+    """Import a module and return its click command with the given name."""
     module = import_module(module_name, PACKAGE)
     for value in vars(module).values():
         if isinstance(value, click.Command) and value.name == name:

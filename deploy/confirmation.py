@@ -1,4 +1,4 @@
-"""The question before a step that cannot be undone."""
+"""Asks for confirmation before an irreversible step."""
 
 import sys
 from collections.abc import Sequence

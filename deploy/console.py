@@ -1,4 +1,4 @@
-"""Output for people."""
+"""Formatting of human-readable output."""
 
 import click
 
@@ -9,7 +9,7 @@ def say(text: str) -> None:
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """``1 copy``, ``3 copies``."""
+    """Format a number with its noun: ``1 replica``, ``3 replicas``."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
@@ -23,5 +23,5 @@ def table(rows: list[list[str]]) -> list[str]:
 
 
 def on_one_line(text: str) -> str:
-    """A name as a line shows it: without characters that a terminal would act on."""
+    """Escape the characters that a terminal would interpret, so that text prints on one line."""
     return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)

@@ -24,15 +24,15 @@ class Exit(IntEnum):
 
 
 MEANINGS: dict[Exit, str] = {
-    Exit.OK: "done; for status: everything is healthy",
-    Exit.WRONG: "it failed; for status: something is wrong",
-    Exit.USAGE: "the command line is not understood",
+    Exit.OK: "success; for status: the cluster is healthy",
+    Exit.WRONG: "failure; for status: the cluster has a problem",
+    Exit.USAGE: "the command line is not valid",
     Exit.UNREACHABLE: "the cluster cannot be reached",
-    Exit.BUSY: "something is in use: a mount point, a port, a file system, a running server",
-    Exit.LACKING: "something is missing on this machine: /dev/fuse, a permission, disk space",
-    Exit.FOREIGN: "the folder is not that of a cluster, or it is damaged",
+    Exit.BUSY: "a resource is in use: a mount point, a port, a file system, a running server",
+    Exit.LACKING: "a local prerequisite is missing: /dev/fuse, a permission, disk space",
+    Exit.FOREIGN: "the directory is not a cluster directory, or is damaged",
     Exit.CONFIG: "a configuration is not valid, or an address in it cannot be used",
-    Exit.PARTLY: "partial success: what is missing, such as an unavailable server, was printed",
+    Exit.PARTLY: "partial success; the output names what is missing, such as an unavailable server",
     Exit.INTERRUPTED: "interrupted",
 }
 assert set(MEANINGS) == set(Exit), "every exit code has a meaning"
@@ -92,7 +92,7 @@ def failure_of(error: TideError) -> Failure:
 
 
 def first_error(group: BaseExceptionGroup[BaseException]) -> TideError | None:
-    """The TideError that ended a group of tasks; None when another error did."""
+    """Return the first TideError of an exception group; None if the group has any other error."""
     found: TideError | None = None
     for error in group.exceptions:
         inner = first_error(error) if isinstance(error, BaseExceptionGroup) else error

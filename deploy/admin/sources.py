@@ -1,4 +1,4 @@
-"""The argument SOURCE: the directory of a cluster, or addresses of metaservers."""
+"""Parses the argument SOURCE: a cluster directory, or metaserver addresses."""
 
 import os
 import re
@@ -36,13 +36,13 @@ _MISTAKES = (
 """Patterns for the first component of a relative path, without whitespace, and their messages."""
 
 HELP = (
-    "the folder of a cluster, or the addresses of its metaservers, separated by commas: host:port,"
+    "the cluster directory, or the addresses of the metaservers, separated by commas: host:port,"
     " tcp:host:port or unix:/path"
 )
 
 
 class Source(NamedTuple):
-    """Either the directory of a cluster on this machine, or addresses of metaservers."""
+    """A parsed SOURCE: either a local cluster directory or metaserver addresses."""
 
     directory: Path | None
     addresses: list[str]
@@ -63,8 +63,8 @@ def parse_source(text: str) -> Source:
 
 
 def parse_directory(text: str) -> Path:
-    """Parse a DIR in which a cluster may be created; Failure(USAGE) if it looks like a SOURCE of
-    another kind."""
+    """Parse a DIR in which a cluster may be created. Failure(USAGE) if it looks like an address or
+    a token."""
     if not text.strip():
         raise Failure(Exit.USAGE, "DIR is empty: give a directory")
     _check_not_mistyped(text, "is not taken for a directory: it looks like an address or a token")
@@ -72,7 +72,8 @@ def parse_directory(text: str) -> Path:
 
 
 def unwrapped(text: str) -> str:
-    """``TOKEN@host:port`` without the whitespace that mail and terminals add; other text as is."""
+    """Remove the whitespace that mail and terminals insert into ``TOKEN@host:port``. Other text is
+    returned unchanged."""
     compact = "".join(text.split())
     return compact if _TOKEN_AND_ADDRESSES.fullmatch(compact) else text
 
@@ -102,7 +103,7 @@ def parse_addresses(text: str) -> list[str]:
 
 
 def _address(word: str) -> str:
-    """The address as ``unix:/path`` or ``tcp:host:port``."""
+    """Normalise an address to ``unix:/path`` or ``tcp:host:port``."""
     if word.startswith("unix:"):
         if not word.startswith("unix:/"):
             raise Failure(Exit.USAGE, f"{word}: the path of a socket begins with /: unix:/path")

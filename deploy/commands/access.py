@@ -1,4 +1,4 @@
-"""``tidefs access``: which other machines may use a cluster."""
+"""``tidefs access``: secure a cluster, and grant or revoke the access of machines."""
 
 import os
 import pwd
@@ -37,15 +37,15 @@ _TIME = re.compile(r"(\d{1,5})([hd])")
 _HOURS = {"h": 1, "d": 24}
 _IDS = re.compile(r"\d{1,10}(:\d{1,10}(,\d{1,10})*)?", re.ASCII)
 ID_MAX = 2**32 - 2
-"""The next number is -1, which stands for no user and no group (chown(2))."""
+"""The next value is -1, which means "no user" or "no group" (chown(2))."""
 
 
 @click.group("access")
 def access() -> None:
-    """Let other machines use a cluster, and nobody else.
+    """Secure a cluster with mutual TLS, and grant or revoke the access of machines.
 
-    SOURCE is the directory of a cluster on this machine, or the addresses of its metaservers. Until
-    it is closed by `enable` or `issue`, everybody who can reach its ports can use all files.
+    Until a cluster is secured with `enable` or `issue`, anyone who can reach its ports can read and
+    write all files.
     """
 
 
@@ -63,15 +63,16 @@ _name = click.argument("name", metavar="NAME")
     "--address",
     metavar="HOST",
     default="",
-    help="The address of this machine for the others. Without it, only programs on this machine"
-    " reach the cluster.",
+    help="The host name or IP address at which other machines reach this one. Default: the address"
+    " that is already configured; if there is none, the cluster is reachable from this machine"
+    " only.",
 )
 def enable(directory: Path, address: str) -> None:
-    """Close the ports of a cluster to everybody who has no access.
+    """Secure a cluster: require mutual TLS on all its ports.
 
-    From then on they speak TLS only. Servers that run are started again, one after the other, so
-    files can be used meanwhile. What uses DIR as its SOURCE needs no access: the permissions of the
-    directory decide.
+    DIR is the cluster directory. Running servers are restarted one at a time, so the file system
+    stays available. Mounts and commands that use DIR as their SOURCE need no enrolment: the
+    permissions of the directory control their access.
     """
     directory = open_cluster(directory).directory
     if address:
@@ -82,29 +83,32 @@ def enable(directory: Path, address: str) -> None:
         if wanted != cluster.file.address and cluster.has_remote():
             raise Failure(
                 Exit.USAGE,
-                f"other machines know {directory} at {cluster.file.address}: `tidefs cluster"
+                f"other machines reach {directory} at {cluster.file.address}: `tidefs cluster"
                 f" readdress {directory} {wanted}` changes that",
             )
         if cluster.file.secured and wanted == cluster.file.address:
-            click.echo(f"{directory}: only machines with access can use it already")
+            click.echo(f"{directory}: already secured; only enrolled machines can connect")
         else:
             changed = files.close(directory, cluster.file, wanted)
             _start_again(cluster, Cluster(directory, changed))
-            click.echo(f"{directory}: only machines with access can use its ports from now on")
+            click.echo(f"{directory}: secured; only enrolled machines can connect")
     if wanted:
-        click.echo(f"let one in:  tidefs access add {directory} NAME")
+        click.echo(f"enrol a machine:  tidefs access add {directory} NAME")
     else:
-        click.echo(f"open it to other machines:  tidefs access enable {directory} --address HOST")
+        click.echo(
+            f"make it reachable from other machines:  tidefs access enable {directory} --address"
+            " HOST"
+        )
 
 
 def _start_again(before: Cluster, after: Cluster) -> None:
-    """Start each running server with its new configuration, one after the other."""
+    """Restart the running servers with their new configuration, one at a time."""
     running = before.running()
     for role in (CHUNKSERVER, METASERVER):
         for member in after.file.of(role):
             if member.name not in running:
                 continue
-            say(f"starting {member.name} again ...")
+            say(f"restarting {member.name} ...")
             before.stop(say, only=[member.name])
             after.start(say, only=[member.name])
             if role == METASERVER:
@@ -117,37 +121,47 @@ def _start_again(before: Cluster, after: Cluster) -> None:
 @_directory
 @click.argument("configs", metavar="CONFIG...", nargs=-1, required=True, type=click.Path())
 def issue(directory: Path, configs: tuple[str, ...]) -> None:
-    """Make identities for servers that run by configuration files.
+    """Issue identities for servers that are started from configuration files.
 
-    DIR gets the authority of their cluster, unless it has it, and a directory for each server. You
-    become an owner of the cluster, who can let others in.
+    Each CONFIG is the configuration file of a metaserver or chunkserver; all must belong to one
+    cluster. DIR receives one identity directory for each server, and the certificate authority of
+    the cluster unless it contains one already. The calling user becomes an owner of the cluster,
+    and can enrol other machines.
     """
     issued = issue_identities(directory, configs)
     click.echo("\n".join(table([[config, str(made)] for config, made in issued.items()])))
     click.echo(
-        'copy each folder to its server, write identity = "FOLDER" at the top of its file, and'
-        f" start it again\nkeep {directory} secret: who has it can let anybody in"
-        "\nlet a machine in:  tidefs access add HOST:PORT NAME"
+        'copy each directory to its server, add identity = "DIRECTORY" at the top of the'
+        f" configuration file, and restart the server\nkeep {directory} secret: its key can"
+        " authorise any machine\nenrol a machine:  tidefs access add HOST:PORT NAME"
     )
 
 
 @access.command()
 @_source
 @_name
-@click.option("--for", "duration", metavar="TIME", help="How long it may come, such as 12h or 30d.")
-@click.option("--volume", metavar="NAME", help="It may use only this volume.")
+@click.option(
+    "--for",
+    "duration",
+    metavar="TIME",
+    help="Let the access expire after TIME, in hours or days, such as 12h or 30d. Default: no"
+    " expiry.",
+)
+@click.option(
+    "--volume", metavar="NAME", help="Restrict the machine to the volume NAME. Excludes --path."
+)
 @click.option(
     "--path",
     metavar="DIR",
-    help="It may use only this directory and what is below it. DIR is a path from the root of the"
-    " file system, not from a mount point.",
+    help="Restrict the machine to the directory tree DIR, given as a path from the root of the"
+    " file system, not from a mount point. Excludes --volume.",
 )
-@click.option("--read-only", is_flag=True, help="It may change nothing.")
+@click.option("--read-only", is_flag=True, help="Restrict the machine to read-only access.")
 @click.option(
     "--user",
     metavar="USER",
-    help="It may do only what this user may, whoever works there, also as root. USER is an account"
-    " of this machine, or numbers: UID[:GID[,GID...]].",
+    help="Restrict all users of the machine, including root, to the permissions of USER: an"
+    " account on this machine, or UID[:GID[,GID...]].",
 )
 def add(
     source: str,
@@ -158,10 +172,14 @@ def add(
     read_only: bool,
     user: str | None,
 ) -> None:
-    """Let the machine NAME in. Without options it may do everything, as any user.
+    """Grant a machine access to a secured cluster.
 
-    It prints the command to be typed there. Its token works once, and the machine remembers what it
-    gets for it. With a NAME that has access already, the old access ends.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
+    name of your choice for the machine. If NAME already has access, that access is revoked.
+
+    The command prints a `tidefs mount` command to run on the machine. The token in it is valid
+    once; the machine exchanges it for an identity, which it stores. Without options, the machine
+    has full access and can act as any user.
     """
     if volume is not None and path is not None:
         raise click.UsageError("give either --volume or --path")
@@ -191,7 +209,7 @@ def add(
 
 
 async def _directory_at(session: Session, path: str) -> int:
-    """The inode of a directory to which a machine can be limited."""
+    """Return the inode of the directory to which an access is to be limited."""
     await session.ask(GetNames([]))  # fails until the metaservers can enforce the limit
     try:
         inode = await inode_at(session, path)
@@ -241,11 +259,14 @@ def _seconds(text: str) -> int:
 @access.command("list")
 @_source
 def list_all(source: str) -> None:
-    """Show which machines have access."""
+    """List the machines that have access, with expiry times and restrictions.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     target = Target(source)
     if target.cluster is not None and not target.cluster.file.secured:
         click.echo(
-            f"everybody who can reach the ports of {target.name} has access; close them with"
+            f"anyone who can reach the ports of {target.name} has access; secure the cluster with"
             f" `tidefs access enable {target.name}`"
         )
         return
@@ -276,7 +297,7 @@ def _described(access: Access) -> str:
 
 
 def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
-    """What it may use, in words. ``path``: that of its directory."""
+    """Describe the restrictions of an access. ``path``: the directory to which it is limited."""
     words = []
     if access.directory:
         words.append(f"directory {on_one_line(path) or 'that was removed or is not mounted'}")
@@ -288,7 +309,7 @@ def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
         words.append("read-only")
     if access.servers:
         roles = dict.fromkeys(role for role, _ in access.servers)
-        words.append(f"everything, and has a {' and a '.join(roles)}")
+        words.append(f"everything, and runs a {' and a '.join(roles)}")
     return ", ".join(words) or "everything"
 
 
@@ -296,7 +317,12 @@ def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
 @_source
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 def remove(source: str, names: tuple[str, ...]) -> None:
-    """Take access back. It ends within a second, also for who is connected."""
+    """Revoke the access of machines.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). Each NAME
+    is a machine shown by `tidefs access list`. The revocation takes effect within a second, on open
+    connections too.
+    """
     target = Target(source)
     check_closed(target)
     owners = [one.name for one in _all(target) if one.is_owner and not one.token]
@@ -315,7 +341,7 @@ def remove(source: str, names: tuple[str, ...]) -> None:
 
 
 async def _remove(session: Session, names: Sequence[str]) -> list[str]:
-    """Remove them; those that had no access."""
+    """Revoke the access of the named machines. Returns the names that had no access."""
     missing = []
     for name in names:
         try:

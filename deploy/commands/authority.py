@@ -1,4 +1,4 @@
-"""``tidefs access replace-authority`` and ``readmit``."""
+"""``tidefs access replace-authority`` and ``readmit``: rotate the certificate authority."""
 
 import re
 
@@ -21,11 +21,14 @@ _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})
 @click.option("--force", is_flag=True, help="Do not wait for machines that are offline.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def replace_authority(source: str, force: bool, yes: bool) -> None:
-    """Replace the certificate authority, so that its old key becomes worthless.
+    """Replace the certificate authority of a cluster, and invalidate its old key.
 
-    Run it on a machine with a metaserver, after another such machine was retired. Servers and
-    mounts renew their certificates while they run. The command waits for machines that are offline;
-    if it is interrupted, the cluster continues, and repeating it shows the progress.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    Run this command on a machine with a metaserver, after another machine with a metaserver has
+    been retired. Servers and mounts renew their certificates without a restart. The command waits
+    for machines that are offline. If it is interrupted, the replacement continues; repeat the
+    command to see the progress.
     """
     target = Target(source)
     check_closed(target)
@@ -70,10 +73,13 @@ def _show(found: Replacement) -> None:
 @click.argument("source", metavar="SOURCE")
 @click.argument("code", metavar="CODE")
 def readmit(source: str, code: str) -> None:
-    """Accept the key of a machine that missed the replacement of the authority.
+    """Readmit a machine that missed the replacement of the certificate authority.
 
-    CODE is in the error message or the log on that machine. Take it only from there: whoever has
-    the key gets that machine's access. The machine then renews its certificate by itself.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    CODE identifies a key, and appears in the error message or the log on the refused machine.
+    Accept it only from that machine: the holder of the key obtains the machine's access. The
+    machine then renews its certificate automatically.
     """
     parts = _CODE.fullmatch(code.strip())
     if parts is None:

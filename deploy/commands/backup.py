@@ -24,20 +24,23 @@ _file = click.argument("file", metavar="FILE", type=click.Path(path_type=Path, r
 
 @click.group(
     help="Save the metadata of a cluster to one file, and restore it after the loss of all"
-    " metaservers.\n\nA backup has names, attributes, small files and the key of the cluster's"
-    f" authority. It does not have the chunks.\n\nSOURCE is {HELP}."
+    " metaservers.\n\nA backup contains the namespace, attributes, small files and the key of the"
+    f" certificate authority. It does not contain chunks.\n\nSOURCE is {HELP}."
 )
 def backup() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
-@backup.command(short_help="Save the metadata while files are used")
+@backup.command(short_help="Save the metadata of a running cluster")
 @_source
 @_file
 def create(source: str, file: Path) -> None:
-    """Save the metadata of the running cluster SOURCE, as it is at one moment, to FILE.
+    """Save a consistent copy of the metadata of a running cluster to FILE.
 
-    FILE gets mode 600, and replaces an earlier backup only when it is complete and verified.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    FILE is created with mode 600. It replaces an existing backup only after it has been written
+    completely and verified.
     """
     click.echo(f"{file}: saved {backups.create(Target(source), file).describe()}")
 
@@ -45,23 +48,28 @@ def create(source: str, file: Path) -> None:
 @backup.command(short_help="Check that a backup is intact")
 @_file
 def verify(file: Path) -> None:
-    """Read the whole FILE and compare its checksum. Exit code 6: it is damaged, or no backup."""
+    """Check that the backup FILE is intact, by reading all of it and verifying its checksum.
+
+    Exit code 6: FILE is damaged or is not a backup.
+    """
     click.echo(f"{file}: intact, {trio.run(backups.verify, file).describe()}")
 
 
-@backup.command(short_help="Make a new group from a backup, when all metaservers are lost")
+@backup.command(short_help="Create a new group from a backup, when all metaservers are lost")
 @_file
 @destination
 @click.option(
     "--address",
     metavar="HOST",
     default="",
-    help="For a new DIR of a closed cluster: the address of this machine for the others.",
+    help="The host name or IP address at which other machines reach this one. Only for restoring a"
+    " secured cluster into a new DIR.",
 )
 @click.option(
     "--new-authority",
     is_flag=True,
-    help="Make a new certificate authority: for a backup that is older than a replacement.",
+    help="Create a new certificate authority. Use this option if the authority was replaced after"
+    " the backup.",
 )
 @yes_option
 def restore(
@@ -72,11 +80,13 @@ def restore(
     new_authority: bool,
     yes: bool,
 ) -> None:
-    """Make a new group of one metaserver from the backup FILE.
+    """Create a new group of one metaserver from the backup FILE.
 
-    DIR is the directory of the cluster on a machine whose metaserver data is gone, or a new
-    directory. All changes since the backup are lost. It is refused while a metaserver of the
-    cluster runs. If it is interrupted, run it again.
+    DIR is the cluster directory on a machine whose metaserver data is lost, or a new directory.
+    Give either DIR or --config.
+
+    All changes since the backup are lost. The command fails while a metaserver of the cluster is
+    running. If it is interrupted, run it again.
     """
     options = restoration.Options(new_authority, yes)
     if directory is not None and config_path is None:
@@ -86,7 +96,7 @@ def restore(
         lines = restoration.restore_directory(found, directory, address, options)
     else:
         if address:
-            raise click.UsageError("--address goes with DIR: a configuration file has `listen`")
+            raise click.UsageError("--address needs DIR: with --config, set `listen` in the file")
         config = configuration(directory, config_path)
         found = trio.run(backups.verify, file)
         lines = restoration.restore_configured(found, config, str(config_path), options)
@@ -97,9 +107,12 @@ def restore(
 @_source
 @yes_option
 def accept(source: str, yes: bool) -> None:
-    """Accept the restored or recovered metadata: chunks that belong to no file are deleted.
+    """Accept the restored or recovered metadata, and resume garbage collection.
 
-    Until then they are kept, so that a newer backup can still be restored with all its files.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    Chunks that belong to no file are then deleted. Until this command is run they are retained, so
+    that a newer backup can still be restored with all its files.
     """
     target = Target(source)
     status = run_with_client(
@@ -111,8 +124,8 @@ def accept(source: str, yes: bool) -> None:
         return
     lines = [
         f"{target.name}: {hold.cause}.",
-        "- These chunks are deleted permanently. They have the content of files that are newer than"
-        " the metadata, which only a newer backup could bring back.",
+        "- These chunks are deleted permanently. They contain the data of files that are newer"
+        " than the metadata, which only a newer backup could bring back.",
     ]
     if down := sum(one.role == CHUNKSERVER and one.state != "up" for one in status.servers):
         lines.append(

@@ -1,4 +1,4 @@
-"""``tidefs changes``: what is different from a snapshot."""
+"""``tidefs changes``: list the changes since a snapshot."""
 
 import json
 import os
@@ -17,20 +17,30 @@ from ..exits import Exit, Failure
 
 @click.command("changes")
 @click.argument("source", metavar="SOURCE")
-@click.option("--since", metavar="SNAPSHOT", required=True, help="The older snapshot.")
-@click.option("--until", metavar="SNAPSHOT", help="The newer one (default: the present).")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option(
+    "--since",
+    metavar="SNAPSHOT",
+    required=True,
+    help="The name of the older snapshot of the comparison.",
+)
+@click.option(
+    "--until",
+    metavar="SNAPSHOT",
+    help="The name of the newer snapshot of the comparison. Default: the current state.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
     "--files0",
     is_flag=True,
-    help="Print only the paths that a copy from before lacks or has otherwise, each with a zero"
-    " byte behind it: for rsync, restic and borg.",
+    help="Print only the paths that an incremental backup must copy, each terminated by a NUL"
+    " byte, as input for rsync, restic or borg.",
 )
 def changes(source: str, since: str, until: str | None, as_json: bool, files0: bool) -> None:
-    """Show what was made, changed, renamed and removed since a snapshot.
+    """List the paths that were created, changed, renamed or removed since a snapshot.
 
-    SOURCE is a directory in a mount that has snapshots, or a cluster: then it is its top directory.
-    Paths are relative to it. The tree is not walked, so this is quick also if it is large.
+    SOURCE is a directory in a mount that has snapshots. A cluster directory or metaserver addresses
+    (host:port, comma-separated) stand for the root of the file system. Paths are printed relative
+    to that directory. The tree is not walked, so the command is fast on large trees too.
     """
     place = snapshots.place_of_source(source)
     if place.is_relayed:
@@ -39,7 +49,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
             "only root and the user who mounted can list changes: ask them, or compare with"
             f" `diff -r {place.within(since)} {source}`",
         )
-    _number(place, since)  # before anything is made
+    _number(place, since)  # fail before creating a temporary snapshot
     name = until or f"changes-{snapshots.new_name()}-{os.getpid()}"
     if until is None:
         snapshots.create(place, name)
@@ -79,7 +89,7 @@ def _row(one: PathChange) -> dict[str, object]:
 
 
 def _words(one: PathChange) -> str:
-    """A path as text; a directory ends with a slash."""
+    """Format the path of a change; a directory ends with a slash."""
     end = "/" if one.is_directory else ""
     path = on_one_line(shown(one.path[1:])) + end
     if one.what is not What.RENAMED:

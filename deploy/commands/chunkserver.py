@@ -20,22 +20,24 @@ _servers = click.argument("servers", metavar="NAME|ID...", nargs=-1, required=Tr
 
 @click.group(
     "chunkserver",
-    help="Show and change the chunkservers, which store the bytes of files. The file system stays"
-    " in use meanwhile.\n\nLabels say which of them may fail together: the copies of a chunk are"
-    " put into different racks if servers have a label such as rack=a.\n\n"
-    f"SOURCE is {HELP}. A chunkserver on another machine is named HOST:chunk-1, or just HOST."
-    "\n\n`tidefs chunkserver --config FILE` runs one in the foreground, for a"
-    " service manager.",
+    help="List, add, drain and remove chunkservers while the cluster is in use.\n\nChunkservers"
+    " store file data. Labels define failure domains: with labels such as rack=a, the replicas of"
+    f" a chunk are placed in different racks.\n\nSOURCE is {HELP}. A chunkserver on another"
+    " machine is named HOST:chunk-1, or just HOST.\n\n`tidefs chunkserver --config FILE` runs one"
+    " chunkserver in the foreground from the configuration file FILE, for a service manager.",
 )
 def chunkserver() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
-@chunkserver.command("list", short_help="Show use, labels and state of each chunkserver")
+@chunkserver.command("list", short_help="List the chunkservers with state, usage and labels")
 @_source
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_(source: str, as_json: bool) -> None:
-    """Show use, labels and state of each chunkserver."""
+    """List the chunkservers with their state, space usage and labels.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     found = reports(Target(source))
     if as_json:
         built = {"chunkservers": [one.as_builtins() for one in found]}
@@ -53,50 +55,65 @@ def list_(source: str, as_json: bool) -> None:
     default=1,
     show_default=True,
     metavar="N",
-    help="How many chunkservers to create.",
+    help="The number of chunkservers to create.",
 )
 @click.option(
     "--label",
     "labels",
     multiple=True,
     metavar="KEY=VALUE",
-    help="What they may fail together with, such as rack=b. Repeat the option for other keys.",
+    help="A failure domain label for the new chunkservers, such as rack=b. Repeat the option for"
+    " other keys. Default: no labels.",
 )
 def add(source: str, number: int, labels: tuple[str, ...]) -> None:
-    """Create and start new chunkservers in the directory of a cluster.
+    """Create and start new chunkservers on this machine.
 
-    Chunks are moved there in the background, until all chunkservers are equally full.
+    SOURCE is the cluster directory; addresses are not accepted. Chunks are rebalanced in the
+    background until all chunkservers are equally full.
     """
     target = Target(source)
     if target.cluster is None:
         raise Failure(
             Exit.USAGE,
-            "give the folder of a cluster on this machine; on another machine, `tidefs invite` and"
+            "give a cluster directory on this machine; on another machine, `tidefs invite` and"
             " `tidefs join` add a chunkserver",
         )
     _tell(commands.add(target, target.cluster, number, labels))
 
 
-@chunkserver.command("drain", short_help="Move everything away from chunkservers")
+@chunkserver.command("drain", short_help="Move all replicas off chunkservers")
 @_source
 @_servers
-@click.option("--undo", is_flag=True, help="Use them again. What was moved away stays there.")
+@click.option(
+    "--undo",
+    is_flag=True,
+    help="Cancel the drain, so that the chunkservers accept replicas again. Replicas that were"
+    " moved are not moved back.",
+)
 def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
-    """Move everything away from chunkservers, and wait until they are empty.
+    """Move all replicas off chunkservers, and wait until the chunkservers are empty.
 
-    If the command is interrupted, the cluster continues. Repeat it to wait again.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
+    chunkserver is specified by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
+    prefix of at least 4 digits.
+
+    If the command is interrupted, the drain continues. Repeat the command to wait again.
     """
     target = Target(source)
     _tell((commands.undo_drain if undo else commands.drain)(target, servers))
 
 
-@chunkserver.command("remove", short_help="Stop and forget chunkservers that are empty or lost")
+@chunkserver.command("remove", short_help="Stop and remove drained or lost chunkservers")
 @_source
 @_servers
 def remove(source: str, servers: tuple[str, ...]) -> None:
-    """Stop and forget chunkservers that were drained, or are gone for good.
+    """Stop and remove chunkservers that are drained or permanently lost.
 
-    It is refused while one of them may have the last copy of anything.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
+    chunkserver is specified by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
+    prefix of at least 4 digits.
+
+    The command fails if one of the chunkservers may hold the last replica of a chunk.
     """
     _tell(commands.remove(Target(source), servers))
 

@@ -26,14 +26,17 @@ _UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 @click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
 def clients() -> None:
-    """Each mount has one session, and so has a running command that changes files."""
+    """Each mount has one session, as does each running command that changes the file system."""
 
 
 @clients.command("list")
 @click.argument("source", metavar="SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_all(source: str, as_json: bool) -> None:
-    """Show each session, with its leases, locks and open files."""
+    """List the client sessions with their numbers of leases, locks and open files.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     sessions = _ask(Target(source), list_sessions)
     if as_json:
         rows = [{**msgspec.structs.asdict(one), "state": _state(one)} for one in sessions]
@@ -49,9 +52,11 @@ def list_all(source: str, as_json: bool) -> None:
 def evict(source: str, client: str, yes: bool) -> None:
     """End the session of a client, and release its locks and leases.
 
-    CLIENT is a session id, or an access name, an IP address or a host for all its sessions. Writes
-    that the client has not synced may be lost. A running mount opens a new session; `tidefs access
-    remove` keeps a machine out.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). CLIENT is
+    a session id; an access name, IP address or host name selects all sessions of that machine.
+
+    Writes that the client has not synced may be lost. A running mount opens a new session; to keep
+    a machine out, use `tidefs access remove`.
     """
     target = Target(source)
     chosen = sessions_named(_ask(target, list_sessions), client)
@@ -101,7 +106,7 @@ def _state(one: ClientSession) -> str:
 
 
 def _duration(time_ms: int) -> str:
-    """In the largest unit of which there are at least two."""
+    """Format a duration in the largest unit that gives a value of at least 2."""
     seconds = time_ms // 1000
     return next(
         (f"{seconds // unit_s}{name}" for name, unit_s in _UNITS_S if seconds >= 2 * unit_s),

@@ -39,39 +39,41 @@ _timeout = click.option(
     show_default=True,
     metavar="DURATION",
     callback=_duration,
-    help="Stop waiting after this time. The change may still be completed.",
+    help="Stop waiting after DURATION, such as 30s or 5min. The change may still be completed.",
 )
 
 
 @click.group(
     "cluster",
-    help="Show and change the group of metaservers. The file system stays in use meanwhile.\n\nThe"
-    " metaservers replicate the names and attributes of all files. They work as long as a majority"
-    " of them is up: 3 survive the loss of one, 5 of two. An even number is refused, because it"
-    f" survives no more failures than one less.\n\nSOURCE is {HELP}. A metaserver on another"
+    help="Show and change the metaserver group while the cluster is in use.\n\nThe metaservers"
+    " replicate the metadata of all files, which is available while a majority of them is up: 3"
+    " tolerate one failure, 5 tolerate two. An even number is refused, because it tolerates no"
+    f" more failures than the odd number below it.\n\nSOURCE is {HELP}. A metaserver on another"
     " machine is named HOST:meta-1, or just HOST.",
 )
 def cluster() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
 cluster.add_command(set_)
 
 
 def _command(name: str, line: str) -> Callable[[Callable[..., Any]], click.Command]:
-    """A subcommand; ``line`` is its help in the list of subcommands."""
+    """Declare a subcommand; ``line`` is its summary in the list of subcommands."""
     return cluster.command(name, short_help=line)
 
 
 @_command("status", "Show the state of each metaserver")
 @_source
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
     "--verify", is_flag=True, help="Also compare checksums of the replicated state of all members."
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, verify: bool) -> None:
-    """Show the state of each metaserver, and problems of the group.
+    """Show the state of each metaserver, and any problems of the group.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     Exit code 0: the group is healthy. 1: there is a problem, or --verify could not compare the
     members. 3: no metaserver answers.
@@ -97,35 +99,41 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     "number",
     type=int,
     metavar="N",
-    help="How many new metaservers to start in the folder SOURCE (default: 2).",
+    help="The number of new metaservers to start in the cluster directory SOURCE (default: 2)."
+    " Excludes --address.",
 )
 @click.option(
     "--address",
     "addresses",
     multiple=True,
     metavar="ADDRESS",
-    help="The address of a metaserver that runs elsewhere, in a folder formatted with --join."
-    " Repeat the option for each one.",
+    help="The address (host:port) of a running metaserver that waits to join, after `tidefs join`,"
+    " `tidefs cluster prepare` or `tidefs metaserver --format --join`. Repeat the option for each"
+    " metaserver.",
 )
 @_timeout
 def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms: int) -> None:
     """Add metaservers to the group.
 
-    New members first receive all metadata; then they get a vote. If the command is interrupted,
-    run it again: it completes the addition.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). Without
+    --address, SOURCE must be a cluster directory, in which the new metaservers are created. The
+    resulting number of members must be odd.
+
+    New members join as learners, and become voters once they have received all metadata. If the
+    command is interrupted, run it again to complete the addition.
     """
     target = Target(source)
     if addresses:
         if number is not None:
             raise click.UsageError(
-                "--count starts new metaservers in a folder, --address adds running ones:"
-                " use one of the two"
+                "--count starts new metaservers in a cluster directory, --address adds running"
+                " ones: use one of the two"
             )
         _tell(membership_commands.add_running(target, addresses, timeout_ms))
     elif target.cluster is None:
         raise Failure(
             Exit.USAGE,
-            "give the --address of each metaserver to add: start it with a folder that was"
+            "give the --address of each metaserver to add: start it with a data directory that was"
             " formatted with `tidefs metaserver --format --join`",
         )
     else:
@@ -140,8 +148,12 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
 def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     """Remove metaservers from the group permanently.
 
-    If SOURCE is a directory, their processes are stopped, and their data directories are kept under
-    another name.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
+    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
+    prefix of at least 4 digits.
+
+    The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
+    stopped, and their data directories are preserved under another name.
     """
     _tell(membership_commands.remove(Target(source), members, timeout_ms))
 
@@ -152,15 +164,20 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
 @click.option(
     "--address",
     metavar="ADDRESS",
-    help="The address of the new metaserver, if it runs elsewhere. Its folder must be formatted"
-    " with --join.",
+    help="The address (host:port) of the new metaserver, if it is already running, with a data"
+    " directory that was formatted with --join. Default: use a metaserver in the cluster directory"
+    " SOURCE.",
 )
 @_timeout
 def replace(source: str, member: str, address: str | None, timeout_ms: int) -> None:
-    """Replace a metaserver whose disk or machine is lost by a new one.
+    """Replace a metaserver whose disk or machine is lost.
 
-    Run it on the machine of the new metaserver. What is left of a data directory there is kept
-    under another name.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
+    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
+    prefix of at least 4 digits.
+
+    Without --address, run the command on the machine of the new metaserver, with its cluster
+    directory as SOURCE. Any remains of the old data directory are preserved under another name.
     """
     target = Target(source)
     if address is not None:
@@ -174,9 +191,10 @@ def replace(source: str, member: str, address: str | None, timeout_ms: int) -> N
 @_command("prepare", "Start a metaserver on this machine that waits to join the group")
 @click.argument("source", metavar="DIR")
 def prepare(source: str) -> None:
-    """Start a metaserver in DIR that waits to join the group, and print its address.
+    """Start a metaserver that waits to join the group, and print its address.
 
-    Use it on a machine whose metaserver was removed. A new machine gets one by `tidefs join`.
+    DIR is the cluster directory of this machine. Use this command on a machine whose metaserver was
+    removed; on a new machine, use `tidefs join`.
     """
     target = Target(source)
     if target.cluster is None:
@@ -192,22 +210,30 @@ def prepare(source: str) -> None:
 def readdress(
     context: click.Context, source: str, changes: tuple[str, ...], timeout_ms: int
 ) -> None:
-    """Restart the servers in DIR on the address NEW, and tell the other machines.
+    """Restart the servers of this machine on a new address, and notify the other machines.
 
-    If several machines have new addresses, give OLD=NEW for each of them, and run the same command
-    on every machine. Exit code 8: this machine is done, but no metaserver leads yet.
+    DIR is the cluster directory of this machine, and NEW is its new host name or IP address,
+    without a port. If several machines have new addresses, give OLD=NEW for each of them, and run
+    the same command on every machine.
+
+    Exit code 8: this machine is done, but there is no leader yet.
     """
     sentences, is_recorded = readdressing.readdress(Target(source), changes, timeout_ms)
     _tell(sentences)
     context.exit(Exit.OK if is_recorded else Exit.PARTLY)
 
 
-@_command("transfer", "Make another metaserver the leader")
+@_command("transfer", "Transfer the leadership to another metaserver")
 @_source
 @click.argument("member", metavar="[NAME|ID]", required=False)
 @_timeout
 def transfer(source: str, member: str | None, timeout_ms: int) -> None:
-    """Make another metaserver the leader: the given one, or the one with the newest log."""
+    """Transfer the leadership to another metaserver.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
+    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
+    prefix of at least 4 digits. Default: the running follower with the most up-to-date log.
+    """
     _tell(membership_commands.transfer(Target(source), member, timeout_ms))
 
 
@@ -220,7 +246,7 @@ def _tell(sentences: list[str]) -> None:
 
 
 def _lines(report: GroupReport) -> list[str]:
-    """The report as text."""
+    """Format the report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
     lines += [f"  {sentence}" for sentence in (*report.problems, *report.notes)]
@@ -247,7 +273,7 @@ def _row(member: MemberReport) -> list[str]:
 
 
 def _snapshot(member: MemberReport) -> str:
-    """The last record in its snapshot, and the age of the snapshot."""
+    """Format the last log index and the age of a member's checkpoint."""
     if not member.snapshot_index:
         return "-"
     age = f", {member.snapshot_age_s} s ago" if member.snapshot_age_s >= 0 else ""

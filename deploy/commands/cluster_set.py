@@ -10,7 +10,7 @@ from ..confirmation import confirm
 from ..console import count, say
 
 
-@click.command("set", short_help="Set the cluster's replica count: set SOURCE --copies 3")
+@click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")
 @click.argument("source", metavar="SOURCE")
 @click.option(
     "--copies",
@@ -20,11 +20,16 @@ from ..console import count, say
     metavar="N",
     help="The number of replicas of each chunk.",
 )
-@click.option("--yes", is_flag=True, help="Lower the count without asking.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation when the replica count is lowered."
+)
 def set_(source: str, replicas: int, yes: bool) -> None:
-    """Set the replica count of new volumes, and of all volumes without a count of their own.
+    """Set the default replica count of the cluster.
 
-    Existing data is re-replicated or trimmed in the background.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    The count applies to all new and existing volumes that have no count of their own. Replicas of
+    existing data are added or deleted in the background.
     """
     target = Target(source)
     plan = ask(target, SetReplicaCount(replicas, check_only=True))

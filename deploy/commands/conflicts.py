@@ -1,7 +1,7 @@
-"""``tidefs conflicts``: what was changed on this machine without servers, and by others meanwhile.
+"""``tidefs conflicts``: list and resolve conflicts between offline changes and remote changes.
 
-The servers' version of a file has its name, and this machine's is beside it. The mount keeps the
-list and finds the versions; `deploy/admin/conflict_resolution.py` decides what happens to them.
+The remote version of a file keeps the name, and the local version is stored beside it. The mount
+maintains the list and locates the versions; `deploy/admin/conflict_resolution.py` resolves them.
 """
 
 import json
@@ -27,24 +27,27 @@ from .mount_argument import mount_argument
 ALL = "all"
 
 _number = click.argument("number", metavar="NUMBER", type=int)
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("conflicts")
 def conflicts() -> None:
-    """Show and resolve the conflicts of a mount in mode coda.
+    """List and resolve the conflicts of a mount in mode coda.
 
-    A conflict arises when this machine changed something without servers, and others changed it as
-    well. Nothing is lost: the version of the others keeps the name, and the version of this machine
-    is beside it under a telling name.
+    A conflict arises when a file was changed offline on this machine and also on the servers. Both
+    versions are preserved: the remote version (theirs) keeps the name, and the local version (ours)
+    is stored beside it under a name that marks it as a conflict copy.
     """
 
 
-@conflicts.command("list", short_help="Show all conflicts that are not resolved")
+@conflicts.command("list", short_help="List the unresolved conflicts")
 @mount_argument
 @_as_json
 def list_all(mount_point: str, as_json: bool) -> None:
-    """Show all conflicts that are not resolved."""
+    """List the unresolved conflicts of a mount.
+
+    MOUNT is the mount point of a mount in mode coda, or any path below it.
+    """
     found = _all(mount_point)
     if as_json:
         click.echo(json.dumps({"conflicts": [asdict(one) for one in found]}, indent=2))
@@ -60,7 +63,11 @@ def list_all(mount_point: str, as_json: bool) -> None:
 @_number
 @_as_json
 def show(mount_point: str, number: int, as_json: bool) -> None:
-    """Show one conflict: what was done here, what others did, and where both versions are."""
+    """Show the cause of one conflict and the paths of its local and remote versions.
+
+    MOUNT is the mount point of a mount in mode coda, or any path below it. NUMBER is a conflict
+    number from `tidefs conflicts list`.
+    """
     one = _find(mount_point, number)
     files, state = ConflictFiles(mount_point), None
     try:
@@ -92,7 +99,7 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
 
 
 def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str]]:
-    """The lines of ``show`` with the paths of both sides."""
+    """Return the lines of ``show`` that give the paths of both versions."""
 
     def described(name: Located | None) -> str:
         if name is None:
@@ -112,7 +119,11 @@ def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str
 @mount_argument
 @_number
 def diff(mount_point: str, number: int) -> None:
-    """Print what this machine changed compared with the version of the others, as diff -u does."""
+    """Print a unified diff from the remote to the local version of a conflict.
+
+    MOUNT is the mount point of a mount in mode coda, or any path below it. NUMBER is a conflict
+    number from `tidefs conflicts list`.
+    """
     resolution = Resolution(ConflictFiles(mount_point), _find(mount_point, number))
     if links := resolution.two_links():
         for sign, link in zip("-+", reversed(links), strict=True):
@@ -131,28 +142,40 @@ def diff(mount_point: str, number: int) -> None:
 @conflicts.command("resolve", short_help="Keep one version, both, or the result of a command")
 @mount_argument
 @click.argument("which", metavar="NUMBER...|all", nargs=-1, required=True)
-@click.option("--with", "program", metavar="COMMAND", help="Merge both versions with a command.")
-@click.option("--force", is_flag=True, help="Accept versions that have changed since the conflict.")
+@click.option(
+    "--with",
+    "program",
+    metavar="COMMAND",
+    help="Merge the local and remote versions by running COMMAND, as described above.",
+)
+@click.option(
+    "--force", is_flag=True, help="Resolve even if a version has changed since the conflict arose."
+)
 def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force: bool) -> None:
-    """Resolve conflicts.
+    """Resolve conflicts by keeping the local version, the remote version, both, or a merge.
+
+    MOUNT is the mount point of a mount in mode coda, or any path below it. Give conflict numbers
+    from `tidefs conflicts list`, or `all`, followed by the resolution:
 
     \b
-    tidefs conflicts resolve MOUNT 3 ours      this machine's version gets the name
-    tidefs conflicts resolve MOUNT 3 theirs    this machine's version is deleted
-    tidefs conflicts resolve MOUNT all both    both stay, under their two names
+    tidefs conflicts resolve MOUNT 3 ours      the local version replaces the remote one
+    tidefs conflicts resolve MOUNT 3 theirs    the local version is deleted
+    tidefs conflicts resolve MOUNT all both    both versions keep their current names
     tidefs conflicts resolve MOUNT 3 --with 'git merge-file'
 
-    A conflict stays if one of its versions has changed since; check with diff, then use --force or
-    both. For a change that the servers refused, ours applies the change again.
+    A conflict stays unresolved if one of its versions has changed since it arose; check with
+    `tidefs conflicts diff`, then use --force or `both`. For a change that the servers refused,
+    keeping the local version applies the change again.
 
-    COMMAND gets the paths of three files: ours, base and theirs. It must leave the result in the
-    first one and end with 0; otherwise nothing is changed. The base is what both versions were made
-    from. It is empty if that was not kept, as for files of more than 1 MiB.
+    COMMAND receives three paths: the local version, the base (their common ancestor) and the remote
+    version. It must write the result to the first path and exit with 0; otherwise nothing is
+    changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
     """
     numbers, way = (which, "") if program is not None else (which[:-1], which[-1])
     if program is None and (way not in (OURS, THEIRS, BOTH) or not numbers):
         raise Failure(
-            Exit.USAGE, f"say which conflicts, and then {OURS}, {THEIRS}, {BOTH}, or --with COMMAND"
+            Exit.USAGE,
+            f"give conflict numbers or all, and then {OURS}, {THEIRS}, {BOTH}, or --with COMMAND",
         )
     if list(numbers) != [ALL] and (wrong := [one for one in numbers if not one.isdecimal()]):
         raise Failure(
@@ -184,7 +207,7 @@ def _find(mount_point: str, number: int) -> ConflictEntry:
 
 
 def _chosen(mount_point: str, words: Iterable[str]) -> list[ConflictEntry]:
-    """The conflicts with these numbers, or all."""
+    """Return the conflicts with the given numbers, or all conflicts for ``all``."""
     known = {str(one.number): one for one in _all(mount_point)}
     if list(words) == [ALL]:
         return list(known.values())

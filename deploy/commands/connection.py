@@ -1,5 +1,4 @@
-"""``tidefs disconnect`` and ``tidefs reconnect``: a mount works without its servers, and with them
-again."""
+"""``tidefs disconnect`` and ``tidefs reconnect``: take a mount offline, and back online."""
 
 import json
 from typing import NamedTuple
@@ -29,7 +28,7 @@ from .mount_argument import mount_argument
 
 ROWS_SHOWN = 50
 
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.command()
@@ -37,14 +36,16 @@ _as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSO
 @click.option(
     "--weak",
     is_flag=True,
-    help="Still read from the servers what is not on this machine, and send changes slowly.",
+    help="Stay weakly connected: fetch uncached files from the servers, and send changes slowly in"
+    " the background.",
 )
 @_as_json
 def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
-    """Let the mount on MOUNT work without its servers, until `tidefs reconnect`.
+    """Take a mount offline until `tidefs reconnect`.
 
-    Only a mount in mode coda can do that. Changes are kept on this machine. The order also
-    applies to later mounts on the same mount point.
+    MOUNT is the mount point of a mount in mode coda, or any path below it. Changes are recorded in
+    the offline log on this machine. The setting also applies to later mounts on the same mount
+    point.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
 
@@ -65,18 +66,21 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     "--plan",
     "only_plan",
     is_flag=True,
-    help="Show what would be sent, estimate the conflicts, and do nothing.",
+    help="Only list the changes that would be sent and the expected conflicts; do not reconnect.",
 )
 @_as_json
 def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
-    """Let the mount on MOUNT use its servers again, and send them all changes that wait.
+    """Reconnect a mount to its servers, and reintegrate its offline changes.
 
-    The command returns when no change waits, also on a weak connection. If it is interrupted, the
-    mount continues. It lists the 50 newest unresolved conflicts and refused changes each, and
-    all of them with --json.
+    MOUNT is the mount point of a mount in mode coda, or any path below it.
 
-    Exit code 0: the servers have all work, perhaps with conflicts. 3: changes cannot be sent now.
-    8: refused changes are unresolved, or an unmounted cache has unsent work of this file system.
+    The command returns when the offline log is empty, even on a weak connection. If it is
+    interrupted, the reintegration continues. It lists the 50 newest unresolved conflicts and the 50
+    newest refused changes; --json lists all of them.
+
+    Exit code 0: all changes are on the servers, possibly with conflicts. 3: changes cannot be sent
+    now. 8: refused changes are unresolved, or an unmounted cache has unsent work for this file
+    system.
     """
     if only_plan:
         _print_plan(mount_point, with_mount(mount_point, _plan), as_json=as_json)
@@ -111,8 +115,8 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
 
 
 class _Outcome(NamedTuple):
-    """``waited``: how many changes the log had. ``listed``: all unresolved conflicts; those with a
-    number above ``known`` are new."""
+    """The result of a reintegration. ``waited``: the number of changes that were in the offline
+    log. ``listed``: all unresolved conflicts; those with a number above ``known`` are new."""
 
     point: str
     waited: int
@@ -153,7 +157,7 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
 
 
 def _table(point: str, listed: list[ConflictEntry]) -> list[str]:
-    """The newest entries."""
+    """Format the newest ROWS_SHOWN conflicts as a table."""
     lines = conflict_lines(listed[-ROWS_SHOWN:])
     if len(listed) > ROWS_SHOWN:
         lines.append(f"and {len(listed) - ROWS_SHOWN:,} older ones: tidefs conflicts list {point}")

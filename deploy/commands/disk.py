@@ -21,19 +21,22 @@ _path = click.argument("path", metavar="PATH")
 
 @click.group(
     "disk",
-    help="Show and change the disks of chunkservers. The file system stays in use meanwhile.\n\n"
-    f"SOURCE is {HELP}. CHUNKSERVER is a name, an id, or the beginning of an id. PATH is the"
+    help="List, add, drain and remove the disks of chunkservers while the cluster is in"
+    f" use.\n\nSOURCE is {HELP}. CHUNKSERVER is a name, an id, or an id prefix. PATH is the"
     " absolute path of a directory on the machine of the chunkserver.",
 )
 def disk() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
-@disk.command("list", short_help="Show state and use of all disks of the cluster")
+@disk.command("list", short_help="List all disks with their state and usage")
 @_source
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_(source: str, as_json: bool) -> None:
-    """Show state and use of all disks of the cluster."""
+    """List all disks of the cluster with their state and space usage.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     found = reports(Target(source))
     if as_json:
         click.echo(json.dumps({"disks": msgspec.to_builtins(found)}, indent=2))
@@ -46,7 +49,11 @@ def list_(source: str, as_json: bool) -> None:
 @_chunkserver
 @_path
 def add(source: str, chunkserver: str, path: str) -> None:
-    """Add an empty directory as a disk, or use a failed disk again after its repair.
+    """Add an empty directory as a disk, or return a repaired disk to service.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    CHUNKSERVER is the name, host, id or id prefix of a chunkserver. PATH is the absolute path of
+    the directory of the disk, on the machine of that chunkserver.
 
     The directory must exist and belong to the user who runs the chunkserver.
     """
@@ -57,9 +64,15 @@ def add(source: str, chunkserver: str, path: str) -> None:
 @_source
 @_chunkserver
 @_path
-@click.option("--undo", is_flag=True, help="End the drain. Moved replicas do not return.")
+@click.option(
+    "--undo", is_flag=True, help="Cancel the drain. Replicas that were moved are not moved back."
+)
 def drain(source: str, chunkserver: str, path: str, undo: bool) -> None:
-    """Move all replicas to the other disks of the chunkserver, and wait until the disk is empty.
+    """Move all replicas of a disk to the other disks of its chunkserver, and wait for completion.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    CHUNKSERVER is the name, host, id or id prefix of a chunkserver. PATH is the absolute path of
+    the directory of the disk, on the machine of that chunkserver.
 
     The drain continues if the command is interrupted or the chunkserver restarts. Repeat the
     command to wait again.
@@ -72,15 +85,23 @@ def drain(source: str, chunkserver: str, path: str, undo: bool) -> None:
 @_source
 @_chunkserver
 @_path
-@click.option("--yes", is_flag=True, help="Do not ask, even if files lose their last replica.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation, even if files lose their last replica.",
+)
 def remove(source: str, chunkserver: str, path: str, yes: bool) -> None:
     """Remove an empty or failed disk.
 
-    If a failed disk may have the last replica of a file, the command asks first.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    CHUNKSERVER is the name, host, id or id prefix of a chunkserver. PATH is the absolute path of
+    the directory of the disk, on the machine of that chunkserver.
+
+    If a failed disk may hold the last replica of a chunk, the command asks for confirmation.
     """
 
     def confirm_loss(loss: str) -> None:
-        warning = f"{loss}. Without the disk, those bytes are lost; a repair keeps them."
+        warning = f"{loss}. Without the disk, that data is lost; repairing the disk preserves it."
         confirm([warning], yes=yes, question="Remove the disk?")
 
     click.echo(DiskCommands(Target(source), chunkserver, path).remove(confirm_loss))

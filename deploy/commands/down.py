@@ -17,11 +17,14 @@ from ..local_cluster.supervisor_state import supervisor_of
 @click.option(
     "--force",
     is_flag=True,
-    help="Stop the cluster even if it is mounted: programs that use its files then wait until"
+    help="Stop the cluster even if it is mounted: programs that use its files then block until"
     " `tidefs up`. Also kill servers that do not stop in time.",
 )
 def down(directory: Path, force: bool) -> None:
-    """Stop all servers of the cluster in the directory DIR. Its files are kept."""
+    """Stop the servers of a cluster on this machine.
+
+    DIR is the cluster directory. All data is preserved.
+    """
     cluster = open_cluster(directory)
     with locked(cluster.directory, say):
         mounts = [ref.mount_point for ref in live_refs(cluster.directory)]

@@ -37,16 +37,23 @@ class Usage(NamedTuple):
     type=click.IntRange(min=0),
     default=0,
     metavar="N",
-    help="Also show each subdirectory, down to N levels below PATH.",
+    help="Also show each subdirectory, down to N levels below PATH (default: 0).",
 )
-@click.option("-b", "--bytes", "in_bytes", is_flag=True, help="Print exact numbers of bytes.")
+@click.option(
+    "-b",
+    "--bytes",
+    "in_bytes",
+    is_flag=True,
+    help="Print sizes in bytes, not in units such as MiB.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> None:
-    """Show the space, files and directories below each PATH in a mount.
+    """Show the space usage and the numbers of files and directories below each PATH.
 
-    The metaservers keep these totals, so the time does not depend on the size of the tree. SPACE is
-    what `du -s` shows, for one replica. SIZE is the sum of the file sizes, including holes. A file
-    with hard links counts once, in the directory of its primary link, usually the oldest directory.
+    PATH is a file or directory in a mount. The metaservers maintain these totals, so the run time
+    does not depend on the size of the tree. SPACE is what `du -s` shows, for one replica. SIZE is
+    the sum of the file sizes, including holes. A file with hard links counts once, in the directory
+    of its primary link, usually the oldest directory.
     """
     results = [result for path in paths for result in _measure(path, depth)]
     found = [one for one in results if isinstance(one, Usage)]
@@ -66,7 +73,7 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
 
 
 def _measure(path: str, depth: int) -> Iterator[Usage | Failure]:
-    """A path, then its subdirectories in the order of their names."""
+    """Yield the usage of a path, then of its subdirectories in name order."""
     pending = [(path, depth)]
     while pending:
         path, depth = pending.pop()

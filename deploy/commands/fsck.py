@@ -1,4 +1,4 @@
-"""``tidefs fsck``: looks at everything in a cluster while it is used, and repairs it."""
+"""``tidefs fsck``: check and repair a cluster while it is in use."""
 
 import json
 
@@ -16,22 +16,29 @@ from ..fsck.report import Report
 from ..fsck.run import Options, Run
 
 EARLIER_RELEASE = (
-    "the metaserver that leads runs an earlier release, which cannot check itself: upgrade it first"
+    "the leader runs an earlier release, which does not support fsck: upgrade it first"
 )
 SHOWN_MAX = 100
-"""The others are in the output of ``--json``."""
+"""Further findings appear only with ``--json``."""
 
 
 @click.command(
-    help="Check names, counters, copies and checksums, while files are used.\n\n"
-    "Exit code 0: everything was looked at, and is right, perhaps after a repair. 1: something is"
-    " wrong. 8: nothing is wrong so far, and something could not be looked at."
-    f"\n\nSOURCE is {HELP}."
+    help="Check the metadata, replicas and checksums of a cluster while it is in use.\n\nExit"
+    " code 0: the check is complete and no errors remain. 1: errors remain. 8: no errors were"
+    f" found, but the check is incomplete.\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")
-@click.option("--read", is_flag=True, help="Also read every byte of every copy. This takes long.")
-@click.option("--repair", is_flag=True, help="Repair what can be repaired, and wait for it.")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option(
+    "--read",
+    is_flag=True,
+    help="Also read every replica in full and verify its checksums. This is slow.",
+)
+@click.option(
+    "--repair",
+    is_flag=True,
+    help="Repair the errors that can be repaired, and wait for the repairs to finish.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.pass_context
 def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json: bool) -> None:
     """Print the report."""
@@ -57,22 +64,22 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
 
 
 def _name_servers(report: Report, target: Target) -> None:
-    """By their names in the directory."""
+    """Replace the server ids in the report by server names."""
     for one in report.findings + report.skipped:
         one.thing, one.reason = target.with_names(one.thing), target.with_names(one.reason)
 
 
 def _lines(report: Report) -> list[str]:
-    """The report as text."""
+    """Format the report as text."""
     lines = [f"{report.source}: {_verdict(report)}"]
-    lines += [f"  not looked at: {one.sentence()}" for one in report.skipped[:SHOWN_MAX]]
+    lines += [f"  not checked: {one.sentence()}" for one in report.skipped[:SHOWN_MAX]]
     lines += [f"  {one.sentence()}" for one in report.findings[:SHOWN_MAX]]
     more = len(report.findings) - SHOWN_MAX
     if more > 0:
         lines.append(f"  and {more:,} more, which --json prints")
     read = f", {format_size(report.read_bytes)} read" if report.read_bytes else ""
     records = count(report.records, "record")
-    return [*lines, f"looked at: {records} of metadata, {count(report.chunks, 'chunk')}{read}"]
+    return [*lines, f"checked: {records} of metadata, {count(report.chunks, 'chunk')}{read}"]
 
 
 def _verdict(report: Report) -> str:
@@ -87,9 +94,9 @@ def _verdict(report: Report) -> str:
     if repaired:
         parts.append(f"{count(repaired, 'finding')} repaired")
     if wrong:
-        parts.append(f"{count(wrong, 'finding')} to look after")
+        parts.append(f"{count(wrong, 'finding')} not repaired")
     elif report.skipped:
-        parts.append("nothing is wrong so far, but not everything was looked at")
+        parts.append("no errors found, but the check is incomplete")
     else:
-        parts.append("everything is right")
+        parts.append("no errors remain")
     return "; ".join(parts)

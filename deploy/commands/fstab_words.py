@@ -1,4 +1,4 @@
-"""Mount options that are meant for mount(8) and service managers, not for the file system. Pure."""
+"""Filters out the mount options that are meant for mount(8) and service managers. Pure."""
 
 from collections.abc import Iterable
 
@@ -6,11 +6,11 @@ from ...client.options import OPTIONS, split_words
 
 NOT_OURS = frozenset(
     {
-        "defaults",  # our defaults
-        "auto", "noauto", "nofail", "_netdev", "_rnetdev",  # when it is mounted
-        # who may mount it
+        "defaults",  # the defaults of TideFS apply
+        "auto", "noauto", "nofail", "_netdev", "_rnetdev",  # when to mount
+        # which users may mount
         "user", "nouser", "users", "nousers", "owner", "noowner", "group", "nogroup",
-        "async", "dirsync",  # names are durable when the call returns, and bytes after fsync
+        "async", "dirsync",  # entries are durable when the call returns, data after fsync
         "silent", "loud", "mand", "nomand", "iversion", "noiversion", "lazytime", "nolazytime",
     }
 )  # fmt: skip
@@ -20,11 +20,11 @@ REFUSED = {
     "sync": "use mode=uncached: then each write is on the servers when the call returns",
     "bind": "mount --bind needs no helper",
 }
-"""Options that would promise something that TideFS does not do."""
+"""Options that imply behaviour that TideFS does not provide, with the remedy for each."""
 
 
 def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str], dict[str, str]]:
-    """The options for TideFS, and the options that must be refused with the reason.
+    """Return the options for TideFS, and the refused options with their remedies.
 
     ``sloppy``: ignore unknown options.
     """
@@ -36,7 +36,7 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
         if word not in NOT_OURS and word not in refused and not word.startswith(PREFIXES)
     ]
     if any(word.startswith("snapshot=") for word in kept):
-        kept = [word for word in kept if word != "rw"]  # mount(8) adds it unless it was told "ro"
+        kept = [word for word in kept if word != "rw"]  # mount(8) adds "rw" unless "ro" is given
     if sloppy:
         kept = [word for word in kept if word.partition("=")[0] in (*OPTIONS, "remount")]
     return kept, refused

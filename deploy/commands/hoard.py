@@ -1,4 +1,4 @@
-"""``tidefs hoard``: which files a mount in mode coda keeps for the time without servers."""
+"""``tidefs hoard``: select the files that a mount in mode coda caches for offline use."""
 
 import json
 
@@ -29,33 +29,41 @@ from .mount_argument import mount_argument
 PRIORITY_DEFAULT = 100
 POLL_S = 0.2
 REPORT_EACH = 10
-"""One poll in so many may report the progress: every two seconds."""
+"""Progress is reported once per this many polls: every two seconds."""
 
 _path = click.argument("path", metavar="PATH")
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("hoard")
 def hoard() -> None:
-    """Say which files a mount in mode coda always keeps on this machine.
+    """Select the files that a mount in mode coda caches for offline use.
 
-    They can then be used when no server answers. Everything else is there only if it was used
-    lately.
+    Hoarded files stay in the file cache, and are available when no server is reachable. Other files
+    are available offline only if they were used recently.
     """
 
 
-@hoard.command("add", short_help="Keep a file or directory on this machine")
+@hoard.command("add", short_help="Add a file or directory to the hoard")
 @_path
-@click.option("--recursive", is_flag=True, help="With everything below it, also what comes later.")
+@click.option(
+    "--recursive",
+    is_flag=True,
+    help="Also hoard everything below PATH, including files that are created later.",
+)
 @click.option(
     "--priority",
     type=click.IntRange(1, HOARD_PRIORITY_MAX),
     default=PRIORITY_DEFAULT,
     show_default=True,
-    help="A higher one is fetched first, and preferred if the cache is too small for all.",
+    help="Paths with a higher priority are fetched first, and take precedence if the cache is too"
+    " small for the whole hoard.",
 )
 def add(path: str, recursive: bool, priority: int) -> None:
-    """Keep PATH, which is in a mount, on this machine. It need not exist yet."""
+    """Add a file or directory to the hoard.
+
+    PATH is a path in a mount in mode coda. It need not exist yet.
+    """
     point, inside = mount_of(path)
 
     async def work(mount: MountClient) -> None:
@@ -63,14 +71,18 @@ def add(path: str, recursive: bool, priority: int) -> None:
 
     with_mount(point, work)
     what = "everything below it" if recursive else "nothing below it"
-    click.echo(f"{path} is kept on this machine, and {what} (priority {priority})")
+    click.echo(f"{path} is hoarded, with {what} (priority {priority})")
     click.echo(f"fetch it now with: tidefs hoard walk {point}")
 
 
-@hoard.command("remove", short_help="Keep it no more than other files")
+@hoard.command("remove", short_help="Remove a file or directory from the hoard")
 @_path
 def remove(path: str) -> None:
-    """Take PATH off the list. What is on this machine stays until the room is needed."""
+    """Remove a file or directory from the hoard.
+
+    PATH is a path that was added with `tidefs hoard add`. Its files stay cached until the space is
+    needed.
+    """
     point, inside = mount_of(path)
 
     async def work(mount: MountClient) -> None:
@@ -82,16 +94,19 @@ def remove(path: str) -> None:
         if error.code is not Code.NO_ENTRY:
             raise
         raise Failure(
-            Exit.WRONG, f"{path} is not on the list: tidefs hoard list {point} shows it"
+            Exit.WRONG, f"{path} is not in the hoard: see tidefs hoard list {point}"
         ) from None
-    click.echo(f"{path} is kept no more than other files")
+    click.echo(f"{path} was removed from the hoard")
 
 
-@hoard.command("list", short_help="Show the list")
+@hoard.command("list", short_help="List the hoarded paths")
 @mount_argument
 @_as_json
 def list_all(mount_point: str, as_json: bool) -> None:
-    """Show what is kept, the highest priority first."""
+    """List the hoarded paths, highest priority first.
+
+    MOUNT is the mount point of a mount in mode coda, or any path below it.
+    """
 
     async def work(mount: MountClient) -> list[HoardLine]:
         found: list[HoardLine] = []
@@ -105,37 +120,42 @@ def list_all(mount_point: str, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({"hoard": [asdict(one) for one in lines]}, indent=2))
     elif not lines:
-        click.echo(f"nothing is on the list; add a path with: tidefs hoard add {mount_point}/PATH")
+        click.echo(f"the hoard is empty; add a path with: tidefs hoard add {mount_point}/PATH")
     else:
         rows = [[str(one.priority), "yes" if one.recursive else "no", one.path] for one in lines]
         click.echo("\n".join(table([["PRIORITY", "RECURSIVE", "PATH"], *rows])))
 
 
-@hoard.command("walk", short_help="Fetch now what is missing or out of date")
+@hoard.command("walk", short_help="Fetch hoarded files that are missing or out of date")
 @mount_argument
 @_as_json
 def walk(mount_point: str, as_json: bool) -> None:
-    """Fetch everything on the list that is missing or out of date.
+    """Fetch all hoarded files that are missing from the cache or out of date.
 
-    The mount does so regularly by itself. The exit code is 1 if something is still missing.
+    MOUNT is the mount point of a mount in mode coda, or any path below it. The mount also does this
+    periodically.
+
+    Exit code 1: some hoarded files are still missing.
     """
     _finish(mount_point, fetch=True, as_json=as_json)
 
 
-@hoard.command("status", short_help="Show what would be missing if no server answered now")
+@hoard.command("status", short_help="Show which hoarded files would be unavailable offline")
 @mount_argument
 @_as_json
 def status(mount_point: str, as_json: bool) -> None:
-    """Show what would be missing if no server answered from now on. The exit code is 1 if something
-    would.
+    """Show which hoarded files would be unavailable if the mount went offline now.
 
-    A connected mount compares with the servers. Any other says when it last did.
+    MOUNT is the mount point of a mount in mode coda, or any path below it. A connected mount
+    revalidates its cache against the servers; any other mount reports when it last did so.
+
+    Exit code 1: some hoarded files are missing.
     """
     _finish(mount_point, fetch=False, as_json=as_json)
 
 
 def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
-    """Walk to the end, print what was found, and exit."""
+    """Run a hoard walk to completion, print its result, and exit."""
 
     async def work(mount: MountClient) -> tuple[Walk, list[str]]:
         return await _walk(mount, fetch=fetch)
@@ -175,7 +195,7 @@ async def _walk(mount: MountClient, *, fetch: bool) -> tuple[Walk, list[str]]:
 
 
 def _freshness(found: Walk, mount_point: str) -> str:
-    """How old the knowledge is on which the result rests."""
+    """Describe when the hoard was last revalidated against the servers."""
     if found.current:
         return "compared with the servers just now"
     if found.checked_ns is None:
@@ -184,7 +204,9 @@ def _freshness(found: Walk, mount_point: str) -> str:
             f" only tidefs hoard walk {mount_point} makes it compare"
         )
     if not found.checked_ns:
-        return "this list was not compared with the servers yet: changes by others may be missing"
+        return (
+            "the hoard has not been compared with the servers yet: changes by others may be missing"
+        )
     when = "at an unknown time (the clock was set back)"
     if found.age_ms is not None:
         when = f"{duration(found.age_ms)} ago"
@@ -193,9 +215,9 @@ def _freshness(found: Walk, mount_point: str) -> str:
 
 
 def _lines(found: Walk, missing: list[str]) -> list[str]:
-    """What is here, and what is not."""
+    """Format the totals of the hoard and the missing paths."""
     objects = f"{count(found.objects, 'file or directory', 'files and directories')}"
-    known = f"{objects} on the list ({format_size(found.bytes)})"
+    known = f"{objects} in the hoard ({format_size(found.bytes)})"
     if not missing:
-        return [f"{known}: all can be used without servers"]
+        return [f"{known}: all are available offline"]
     return [f"{known}; missing on this machine:", *(f"  {line}" for line in missing)]

@@ -18,8 +18,8 @@ LINKS = {
     "umount.tidefs": UMOUNT,
     "umount.fuse.tidefs": UMOUNT,
 }
-"""The program that each link leads to. The kernel calls the type of a mount fuse.tidefs, and
-umount(8) uses that name."""
+"""The target program of each link. The kernel reports the mount type as fuse.tidefs, and umount(8)
+derives the helper name from that type."""
 
 
 @click.command(name="install-helpers")
@@ -29,21 +29,22 @@ umount(8) uses that name."""
     type=click.Path(path_type=Path, file_okay=False),
     default=Path("/sbin"),
     show_default=True,
-    help="The folder in which mount(8) looks for helpers.",
+    help="The directory in which to create the links; mount(8) must search it for helpers.",
 )
 @click.option(
     "--systemd",
     "cluster",
     metavar="DIR",
     type=click.Path(path_type=Path),
-    help="Instead of the links, write a systemd service that supervises the servers in DIR.",
+    help="Instead of the links, write a systemd service that supervises the servers in the cluster"
+    " directory DIR.",
 )
 @click.option(
     "--unit-directory",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     help=f"With --systemd: the directory for the unit file (default: {UNIT_DIRECTORY}).",
 )
-@click.option("--undo", is_flag=True, help="Remove the links; with --systemd, the service.")
+@click.option("--undo", is_flag=True, help="Remove the links; with --systemd, remove the service.")
 @click.pass_context
 def install_helpers(
     context: click.Context,
@@ -52,11 +53,11 @@ def install_helpers(
     unit_directory: Path | None,
     undo: bool,
 ) -> None:
-    """Make TideFS known to mount(8), umount(8) and /etc/fstab, or to systemd.
+    """Install the helpers for mount(8), umount(8) and /etc/fstab, or a systemd service.
 
-    This creates links in /sbin to programs of TideFS, and needs root. Then `mount -t tidefs SOURCE
-    MOUNTPOINT` works, and `umount MOUNTPOINT` waits until everything is written to the servers.
-    Existing files of other programs are not changed.
+    The command creates symbolic links in /sbin to the helper programs of TideFS, and needs root.
+    Afterwards `mount -t tidefs SOURCE MOUNTPOINT` works, and `umount MOUNTPOINT` waits until all
+    writes have reached the servers. Files of other programs are never changed.
     """
     if cluster is None:
         if unit_directory is not None:
@@ -64,7 +65,7 @@ def install_helpers(
         _change_links(directory, undo=undo)
         return
     if context.get_parameter_source("directory") is not ParameterSource.DEFAULT:
-        raise click.UsageError("--folder is for the links; with --systemd use --unit-directory")
+        raise click.UsageError("--directory is for the links; with --systemd use --unit-directory")
     change = remove_service if undo else install_service
     click.echo("\n".join(change(cluster, unit_directory or UNIT_DIRECTORY)))
 
@@ -87,7 +88,7 @@ def _change_links(directory: Path, *, undo: bool) -> None:
 
 
 def _check_ours(link: Path, program: str) -> None:
-    """Failure(BUSY) when there is something else than a link to a helper of TideFS."""
+    """Failure(BUSY) if the path exists and is not a link to a TideFS helper."""
     with os_failures(link.parent):
         there = link.is_symlink() or link.exists()
         if there and not (link.is_symlink() and link.readlink().name == program):

@@ -1,4 +1,4 @@
-"""``tidefs invite`` and ``tidefs join``: servers of one cluster on several machines."""
+"""``tidefs invite`` and ``tidefs join``: extend a cluster to several machines."""
 
 from pathlib import Path
 
@@ -25,20 +25,34 @@ from ..local_cluster.mount_refs import keep_running
 @click.command()
 @click.argument("source", metavar="SOURCE")
 @click.argument("name", metavar="[NAME]", default="")
-@click.option("--metaserver", "has_metaserver", is_flag=True, help="It will have a metaserver.")
-@click.option("--chunkserver", "has_chunkserver", is_flag=True, help="It will have a chunkserver.")
+@click.option(
+    "--metaserver",
+    "has_metaserver",
+    is_flag=True,
+    help="The invited machine will run a metaserver.",
+)
+@click.option(
+    "--chunkserver",
+    "has_chunkserver",
+    is_flag=True,
+    help="The invited machine will run a chunkserver.",
+)
 def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
-    """Invite the machine NAME to have servers of the cluster SOURCE.
+    """Invite another machine to run servers of a secured cluster.
 
-    It prints the command to be typed there. The machine is trusted: it can use all files, until
-    `tidefs access remove`. With a metaserver it gets the key of the cluster's authority, which
-    stays valid until `tidefs access replace-authority`.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
+    name of your choice for the machine (default: a generated name). For a machine that has lost its
+    disks, reuse its NAME. Give --metaserver, --chunkserver, or both.
 
-    For a machine that has lost its disks, use its NAME again.
+    The command prints a `tidefs join` command to run on that machine. The machine is trusted: it
+    has access to all files until `tidefs access remove`. With a metaserver, it also receives the
+    key of the certificate authority, which stays valid until `tidefs access replace-authority`.
     """
     roles = [METASERVER] * has_metaserver + [CHUNKSERVER] * has_chunkserver
     if not roles:
-        raise click.UsageError("say what it will have: --metaserver, --chunkserver, or both")
+        raise click.UsageError(
+            "give the servers that the machine will run: --metaserver, --chunkserver, or both"
+        )
     target = Target(source)
     reached_at(target)
     servers = [(role, new_server_id()) for role in roles]
@@ -67,13 +81,15 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     "--address",
     metavar="HOST",
     default="",
-    help="The address of this machine for the others. Default: that by which it reaches SOURCE.",
+    help="The host name or IP address at which other machines reach this one. Default: the local"
+    " address of the route to SOURCE.",
 )
 def join(source_text: str, directory: Path, address: str) -> None:
-    """Have servers of a cluster on this machine, in the new directory DIR.
+    """Join a cluster with an invitation, and start servers on this machine.
 
-    SOURCE is what `tidefs invite` prints. The servers run until `tidefs down DIR`; later `tidefs up
-    DIR` starts them.
+    SOURCE is the invitation that `tidefs invite` printed (TOKEN@host:port). DIR is the new cluster
+    directory of this machine. The servers run until `tidefs down DIR`; `tidefs up DIR` starts them
+    again.
     """
     token, source_text = split_token(source_text)
     source = parse_source(source_text)

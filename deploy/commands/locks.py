@@ -1,4 +1,4 @@
-"""``tidefs locks``: who holds locks on which files, and who waits for them."""
+"""``tidefs locks``: list file locks, their holders and their waiters."""
 
 import json
 from typing import NamedTuple
@@ -23,13 +23,12 @@ KIND_NAMES = {LockKind.RANGE: "fcntl", LockKind.WHOLE: "flock", LockKind.APPEND:
 
 
 class LockReport(msgspec.Struct):
-    """One lock. ``paths``: the names of its file; empty when the file was deleted.
+    """One lock. ``paths``: the paths of its file; empty if the file was deleted.
 
-    ``kind``: flock, fcntl, or append (the turn to append with O_APPEND). ``end`` is the byte behind
-    the last one; null: the lock covers the file however it grows. ``pid`` is the process on
-    ``host`` that requested the lock. ``token`` is the fencing token for writes (docs/semantics.md).
-    It is 0 while the request waits; then ``place`` is its position in the queue of the file, from
-    1.
+    ``kind``: flock, fcntl, or append (the append lock for O_APPEND). ``end`` is exclusive; null:
+    the lock extends to any future end of the file. ``pid`` is the process on ``host`` that
+    requested the lock. ``token`` is the fencing token for writes (docs/semantics.md). It is 0 while
+    the request waits; ``place`` is then the position in the file's wait queue, counted from 1.
     """
 
     paths: list[str]
@@ -53,15 +52,15 @@ class _Found(NamedTuple):
 
 
 @click.command(
-    help="Show who holds file locks, and who waits for them.\n\nWith PATH only the locks of that"
-    " file are shown. PATH begins at the root of the file system, not at the mount point.\n\n"
-    f"SOURCE is {HELP}."
+    help="List file locks, their holders and their waiters.\n\nWith PATH, only the locks on that"
+    " file are listed. PATH begins at the root of the file system, not at the mount"
+    f" point.\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")
 @click.argument("path", metavar="[PATH]", required=False)
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def locks(source: str, path: str | None, as_json: bool) -> None:
-    """The exit code is 0 whether there are locks or not."""
+    """Print the locks. The exit code is 0 whether or not there are any."""
     target = Target(source)
 
     async def ask(client: RpcClient) -> _Found:
@@ -124,7 +123,7 @@ def _report(lock: Lock, paths: list[str], place: int) -> LockReport:
 
 
 def _lines(reports: list[LockReport]) -> list[str]:
-    """The reports as text."""
+    """Format the reports as a table."""
     if not reports:
         return ["no locks"]
     heading = ["FILE", "LOCK", "MODE", "BYTES", "STATE", "TOKEN", "HOST", "PID", "SESSION"]
@@ -146,7 +145,7 @@ def _row(one: LockReport) -> list[str]:
 
 
 def _bytes(one: LockReport) -> str:
-    """The first and the last byte."""
+    """Format the byte range of a lock, with an inclusive end."""
     if one.end is None:
         return "all" if one.start == 0 else f"{one.start}-"
     return f"{one.start}-{one.end - 1}"

@@ -31,11 +31,11 @@ def _duration(context: click.Context, parameter: click.Parameter, text: str) -> 
 @click.group(
     "maintenance",
     help="Take servers down for a limited time, such as a reboot, without re-replication.\n\nHOST"
-    " is a host name or an IP address, and stands for all servers on that machine. SERVER is a name"
-    f" such as chunk-2, an id, or the beginning of an id.\n\nSOURCE is {HELP}.",
+    " is a host name or an IP address, and stands for all servers on that machine. SERVER is a"
+    f" name such as chunk-2, an id, or an id prefix.\n\nSOURCE is {HELP}.",
 )
 def maintenance() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
 @maintenance.command("start", short_help="Put servers in maintenance: start SOURCE HOST --for 30m")
@@ -48,13 +48,23 @@ def maintenance() -> None:
     show_default=True,
     metavar="DURATION",
     callback=_duration,
-    help="The time limit. Repeat the command to set a new one.",
+    help="The time limit of the maintenance, from 1s to 7d. Repeat the command to set a new limit.",
 )
-@click.option("--force", is_flag=True, help="Start even if data or the majority is unavailable.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Start the maintenance even if stopping these servers makes data unavailable or leaves no"
+    " majority of metaservers.",
+)
 def start(source: str, servers: tuple[str, ...], duration_ms: int, force: bool) -> None:
-    """Put servers in maintenance, and move the leadership to another metaserver.
+    """Put servers in maintenance, so that their downtime causes no re-replication.
 
-    The servers keep running: stop them or reboot their machine afterwards.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). HOST is a
+    host name or IP address, and selects all servers on that machine. SERVER is a name such as
+    chunk-2, an id, or an id prefix.
+
+    If the leader is among the servers, the leadership is transferred. The servers keep running:
+    stop them or reboot their machine afterwards.
     """
     target = Target(source)
     admin.start(target, servers, duration_ms, force=force)
@@ -66,7 +76,12 @@ def start(source: str, servers: tuple[str, ...], duration_ms: int, force: bool) 
 @_source
 @click.argument("servers", metavar="[HOST|SERVER]...", nargs=-1)
 def stop(source: str, servers: tuple[str, ...]) -> None:
-    """End the maintenance of the given servers, or of all servers."""
+    """End the maintenance of servers before its time limit.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). HOST is a
+    host name or IP address, and selects all servers on that machine. SERVER is a name such as
+    chunk-2, an id, or an id prefix. Default: all servers.
+    """
     target = Target(source)
     ended = admin.stop(target, servers)
     for one in ended:
@@ -78,9 +93,12 @@ def stop(source: str, servers: tuple[str, ...]) -> None:
 
 @maintenance.command("list", short_help="Show the servers in maintenance")
 @_source
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_(source: str, as_json: bool) -> None:
-    """Show the servers in maintenance, and their remaining time."""
+    """List the servers in maintenance, with their remaining time.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     target = Target(source)
     found = admin.in_maintenance(target)
     if as_json:

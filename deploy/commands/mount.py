@@ -1,9 +1,8 @@
-"""``tidefs mount``: start a client process on a mount point, and the cluster if it is in a
-directory.
+"""``tidefs mount``: start a client process, and the local cluster if SOURCE is a directory.
 
-By default the command starts itself again in the background and returns as soon as that process has
-mounted the file system. Both processes hold a reference to the cluster (``mount_refs.py``) as long
-as they need it.
+By default the command re-executes itself in the background, and returns as soon as that process has
+mounted the file system. Each of the two processes holds a reference to the cluster
+(``mount_refs.py``) while it needs the cluster.
 """
 
 import logging
@@ -52,9 +51,11 @@ log = logging.getLogger(__name__)
 
 
 @click.command(
-    help=f"Mount the file system SOURCE on the directory MOUNTPOINT.\n\nSOURCE is {HELP}.\n\n"
-    "If SOURCE is an empty or a new folder, a file system is created in it. Servers that do not run"
-    " are started. They stop after the last unmount, unless `tidefs up` started them.",
+    help=f"Mount the file system SOURCE on the directory MOUNTPOINT.\n\nSOURCE is {HELP}.\n\nOn"
+    " first access from a machine to a secured cluster, SOURCE is the TOKEN@host:port that"
+    " `tidefs access add` printed.\n\nIf SOURCE is an empty or new directory, a file system is"
+    " created in it. The servers in a cluster directory are started if they are not running. They"
+    " stop after the last unmount, unless `tidefs up` started them.",
     epilog="\b\nMount options for -o, separated by commas:\n" + help_text(),
 )
 @click.argument("source_text", metavar="SOURCE")
@@ -62,17 +63,27 @@ log = logging.getLogger(__name__)
 @click.option(
     "--mode",
     type=click.Choice(list(MODES)),
-    help="The consistency mode: what other mounts see of your changes, and when (see"
+    help="The consistency mode, which determines when changes become visible to other mounts (see"
     f" docs/semantics.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
 )
-@click.option("--volume", metavar="NAME", help="Mount only this volume (see `tidefs volume`).")
+@click.option(
+    "--volume",
+    metavar="NAME",
+    help="Mount only this volume (see `tidefs volume`). Default: the whole file system.",
+)
 @click.option(
     "--snapshot",
     metavar="PATH@NAME",
     help="Mount the snapshot NAME of the directory PATH, read-only, with the inode numbers of the"
     " live files. PATH starts at the root of the file system.",
 )
-@click.option("-o", "words", metavar="OPTIONS", multiple=True, help="Mount options, see below.")
+@click.option(
+    "-o",
+    "words",
+    metavar="OPTIONS",
+    multiple=True,
+    help="Comma-separated mount options, listed below. May be repeated.",
+)
 @click.option("--foreground", is_flag=True, help="Run in the foreground until the unmount.")
 @click.option("--ready-descriptor", type=int, hidden=True)
 @click.option("--root", type=int, hidden=True)
@@ -89,7 +100,7 @@ def mount(
     root: int | None,
     unless_told: str | None,
 ) -> None:
-    """Check the arguments before anything is created or started."""
+    """Mount the file system. Arguments are validated before anything is created or started."""
     if REMOUNT in split_words(words):
         given = {"mode": mode, "volume": volume, "snapshot": snapshot}
         more = [f"{option}={value}" for option, value in given.items() if value]
@@ -112,7 +123,7 @@ def mount(
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
-    # A process in the background leaves the report to the command that has started it.
+    # A background process leaves this report to the command that started it.
     reporting = _naming_unsent_work(options, point) if ready_descriptor is None else nullcontext()
     with reporting, _servers_of(source, point) as (addresses, name, identity):
         if root is None:
@@ -134,7 +145,7 @@ def mount(
             asked += [] if snapshot is None else [f"--snapshot={snapshot}"]
             _serve_in_background([name, point, *asked], _log_of(source, point))
             is_limited = limits.read_only and not options.snapshot
-            only = ", read-only, as this machine may change nothing" * is_limited
+            only = ", read-only, as this machine has read-only access" * is_limited
             click.echo(f"mounted {name} on {point} ({_shown(options)}{only})")
             if chosen.mode.disconnects:
                 _say_what_waits(point)
@@ -144,7 +155,7 @@ def mount(
 
 
 def _shown(options: MountOptions) -> str:
-    """What kind of mount it is, for a message."""
+    """Describe the mode or the snapshot of a mount, for a message."""
     if options.snapshot:
         return f"snapshot {click.format_filename(options.snapshot)}, read-only"
     return options.mode.name
@@ -182,18 +193,18 @@ def _options(
 
 
 def _say_what_waits(point: str) -> None:
-    """Say whether a server answers, and what waits for it or for a person."""
+    """Report the connection state, unsent changes and unresolved conflicts of a new mount."""
     mount = mount_at(point)
     status = None if mount is None else connection_of(mount)
     if status is None:
         return
     if status.order != Order.NONE.value:
         click.echo(
-            f"{status.order}, as `tidefs disconnect` has ordered; {waiting(status)}. Connect it"
+            f"{status.order}, as requested with `tidefs disconnect`; {waiting(status)}. Connect it"
             f" with: tidefs reconnect {point}"
         )
     elif status.state == State.DISCONNECTED.value:
-        click.echo(f"no server answers: what is on this machine can be used; {waiting(status)}")
+        click.echo(f"no server answers: cached files are available offline; {waiting(status)}")
     elif status.changes:
         click.echo(f"{waiting(status)}; `tidefs reconnect {point}` shows how they are sent")
     if status.conflicts:
@@ -205,7 +216,7 @@ def _say_what_waits(point: str) -> None:
 
 @contextmanager
 def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
-    """If the mount fails, the error also names the work that waits for this mount point."""
+    """If the mount fails, add the unsent work of this mount point to the error message."""
     try:
         yield
     except (Failure, TideError) as error:
@@ -221,15 +232,15 @@ def _check_not_hidden(source: Source, point: Path) -> None:
     if source.directory is not None and source.directory.is_relative_to(point):
         raise Failure(
             Exit.USAGE,
-            f"{source.directory} cannot be mounted on {point}: the mount would hide that folder"
+            f"{source.directory} cannot be mounted on {point}: the mount would hide that directory"
             " from its own servers; choose another directory",
         )
 
 
 @contextmanager
 def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Path | None]]:
-    """The addresses of the metaservers, the name of the mount, and the directory of the identity
-    for their ports. Keeps a cluster in use."""
+    """Yield the metaserver addresses, the name of the mount and the identity directory. Holds a
+    reference to a local cluster meanwhile."""
     if source.directory is None:
         identity = Keyring(own_directory()).directory_for(source.addresses)
         yield source.addresses, ",".join(source.addresses), identity
@@ -300,7 +311,7 @@ def _serve_in_background(arguments: list[str], log: Path) -> None:
 
 
 def _await_word(reader: int) -> None:
-    """Return when the client has sent something, or has ended."""
+    """Wait until the client process writes to the pipe or exits."""
     poll = select.poll()
     poll.register(reader, select.POLLIN)
     if not poll.poll(WAIT_SAY_MS):

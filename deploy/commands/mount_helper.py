@@ -1,9 +1,9 @@
 """``mount.tidefs`` and ``umount.tidefs``: the helpers that mount(8) and umount(8) call.
 
-They accept the arguments and return the exit codes that the two manual pages describe; otherwise
-they do what ``tidefs mount`` and ``tidefs umount`` do. Like mount(8) they print nothing on success,
-except with -v. They refuse a directory without a cluster: at boot its disk is probably not mounted
-yet, and nobody wants a new file system there.
+The helpers take the arguments and return the exit codes that those manual pages specify, and
+otherwise behave like ``tidefs mount`` and ``tidefs umount``. Like mount(8), they print nothing on
+success, except with -v. They refuse a directory without a cluster: at boot, its disk is probably
+not mounted yet, and creating a new file system there would be wrong.
 """
 
 import contextlib
@@ -42,7 +42,13 @@ _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
 @click.version_option(__version__, "-V", "--version")
 @click.argument("source_text", metavar="SOURCE")
 @click.argument("mount_point", metavar="MOUNTPOINT")
-@click.option("-o", "words", metavar="OPTIONS", multiple=True, help="See tidefs mount --help.")
+@click.option(
+    "-o",
+    "words",
+    metavar="OPTIONS",
+    multiple=True,
+    help="Comma-separated mount options; see `tidefs mount --help`.",
+)
 @click.option("-s", "sloppy", is_flag=True, help="Ignore unknown options.")
 @click.option("-f", "fake", is_flag=True, help="Check everything, but do not mount.")
 @click.option("-n", "no_list", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
@@ -60,7 +66,12 @@ def mount(
     namespace: str | None,
     kind: str | None,
 ) -> None:
-    """Called by mount(8), as in: mount -t tidefs SOURCE MOUNTPOINT -o OPTIONS"""
+    """Mount a TideFS file system on behalf of mount(8).
+
+    mount(8) calls this helper for `mount -t tidefs SOURCE MOUNTPOINT -o OPTIONS`. SOURCE is the
+    cluster directory, or metaserver addresses (host:port, comma-separated). MOUNTPOINT is the
+    directory on which to mount.
+    """
     _refuse_namespace(namespace)
     kept, refused = own_options(words, sloppy=sloppy)
     for word, remedy in refused.items():
@@ -91,7 +102,9 @@ def mount(
 @click.version_option(__version__, "-V", "--version")
 @click.argument("mount_point", metavar="MOUNTPOINT")
 @click.option("-l", "lazy", is_flag=True, help="Detach the mount now, even if it is in use.")
-@click.option("-f", "force", is_flag=True, help="Ignored: it waits for the servers.")
+@click.option(
+    "-f", "force", is_flag=True, help="Ignored: the unmount always waits for the servers."
+)
 @click.option("-n", "no_list", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
 @click.option("-r", "read_only", is_flag=True, help="Ignored.")
 @click.option("-v", "verbose", is_flag=True, help="Print what was done.")
@@ -107,7 +120,10 @@ def umount(
     namespace: str | None,
     kind: str | None,
 ) -> None:
-    """Called by umount(8), as in: umount MOUNTPOINT"""
+    """Unmount a TideFS file system on behalf of umount(8).
+
+    umount(8) calls this helper for `umount MOUNTPOINT`.
+    """
     _refuse_namespace(namespace)
     tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
     if verbose:
@@ -122,7 +138,7 @@ def _parsed(words: list[str]) -> MountOptions:
 
 
 def _check_shown(mount_point: str, snapshot: str) -> None:
-    """Failure when an existing mount shows another snapshot than this one (empty: live files)."""
+    """Failure if an existing mount does not show ``snapshot`` (empty: the live files)."""
     shown = snapshot_shown(mount_point) or ""
     if shown != snapshot:
         what = f"the snapshot {shown}" if shown else "the live files"
@@ -135,9 +151,9 @@ def _refuse_namespace(namespace: str | None) -> None:
 
 
 def _stays_mounted(source: Source, mount_point: str) -> bool:
-    """Whether the source is already mounted there, which is normal for mount -a.
+    """Whether the source is already mounted on the mount point, which is normal for mount -a.
 
-    If it is being unmounted, wait for that; then it does not count.
+    If an unmount is in progress, wait for it and return False.
     """
     while True:
         _, mount = mountinfo.find(mount_point)

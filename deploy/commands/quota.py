@@ -28,27 +28,35 @@ _volume = click.argument("volume", metavar="VOLUME")
     f" quota` limits a whole volume.\n\nSOURCE is {HELP}. The cluster must be running.",
 )
 def quota() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
 @quota.command("set", short_help="Set a quota: tidefs quota set DIR home --user ann --bytes 10GiB")
 @_source
 @_volume
-@click.option("--user", metavar="USER", help="The name or the numeric id of a user.")
-@click.option("--group", metavar="GROUP", help="The name or the numeric id of a group.")
+@click.option(
+    "--user", metavar="USER", help="The user to limit: an account on this machine, or a numeric id."
+)
+@click.option(
+    "--group",
+    metavar="GROUP",
+    help="The group to limit: a group name on this machine, or a numeric id.",
+)
 @click.option(
     "--bytes",
     "bytes_max",
     metavar="SIZE",
     callback=bytes_or_none,
-    help=f"The most data that its files may have, such as 10GiB, or {NONE}. One replica counts.",
+    help="The maximum data in the files of the user or group, such as 10GiB, counting one"
+    f" replica; {NONE} removes the limit.",
 )
 @click.option(
     "--files",
     "inodes_max",
     metavar="N",
     callback=number_or_none,
-    help=f"The most files and directories that it may own, or {NONE}.",
+    help=f"The maximum number of files and directories of the user or group; {NONE} removes the"
+    " limit.",
 )
 def set_(
     source: str,
@@ -58,9 +66,13 @@ def set_(
     bytes_max: int | None,
     inodes_max: int | None,
 ) -> None:
-    """Set or remove the limits of a user or a group. A limit that is not given stays.
+    """Set or remove the quota of a user or a group in a volume.
 
-    A limit below the current usage deletes nothing, but the usage cannot grow.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). VOLUME is
+    a name from `tidefs volume list`. Give either --user or --group, and at least one limit; an
+    omitted limit is unchanged.
+
+    A limit below the current usage deletes nothing, but prevents further growth.
     """
     if (user is None) == (group is None):
         raise Failure(Exit.USAGE, "give either --user or --group")
@@ -77,9 +89,13 @@ def set_(
 @quota.command("list", short_help="List the usage and the quotas of users and groups in a volume")
 @_source
 @_volume
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_(source: str, volume: str, as_json: bool) -> None:
-    """List the users and groups that have files or a quota in a volume."""
+    """List the usage and quota of each user and group that has files or a quota in a volume.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). VOLUME is
+    a name from `tidefs volume list`.
+    """
     found = in_session(Target(source), lambda session: quotas.reports(session, volume))
     if as_json:
         listed = {"volume": volume, "quotas": [one.as_builtins() for one in found]}

@@ -20,11 +20,11 @@ from ..recovery import recovering, rejoining
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
 def destination(command: F) -> F:
-    """The argument DIR, and the option --config in its place."""
+    """Add the argument DIR and its alternative, the option --config, to a command."""
     directory = click.argument(
         "directory", metavar="[DIR]", required=False, type=click.Path(path_type=Path)
     )
@@ -32,13 +32,13 @@ def destination(command: F) -> F:
         "--config",
         "config_path",
         metavar="FILE",
-        help="In place of DIR: the configuration file of a metaserver, which must be stopped.",
+        help="The configuration file of a stopped metaserver, as an alternative to DIR.",
     )
     return directory(config(command))
 
 
 def configuration(directory: Path | None, config_path: str | None) -> MetaserverConfig:
-    """The configuration of a command that has no DIR."""
+    """Load the metaserver configuration for a command that was given --config instead of DIR."""
     if directory is not None or config_path is None:
         raise click.UsageError("give either the directory of a cluster, or --config FILE")
     config = load(config_path, MetaserverConfig)
@@ -46,15 +46,17 @@ def configuration(directory: Path | None, config_path: str | None) -> Metaserver
     return config
 
 
-@click.command(short_help="Make a new group from one survivor, when the majority is lost")
+@click.command(short_help="Create a new group from one survivor, when the majority is lost")
 @destination
 @yes_option
 def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
-    """Make a new group of one from the surviving metaserver in DIR.
+    """Create a new group of one member from a surviving metaserver.
 
-    Use it only if most metaservers have lost their disks. Changes that the survivor has not
-    received are lost, and the other members can never return. It is refused while a majority is
-    alive. If it is interrupted, run it again.
+    DIR is the cluster directory of the survivor. Give either DIR or --config.
+
+    Use this command only if a majority of the metaservers have lost their disks. Changes that the
+    survivor has not received are lost, and the other members can never return. The command fails
+    while a majority is alive. If it is interrupted, run it again.
     """
     if directory is not None and config_path is None:
         lines = recovering.recover_directory(directory, yes=yes)
@@ -69,23 +71,37 @@ def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
 @click.argument("source", metavar="[TOKEN@]HOST:PORT")
 @yes_option
 def rejoin(directory: Path, source: str, yes: bool) -> None:
-    """Attach DIR and its chunkservers to the group that a recovery has made on another machine.
+    """Attach this machine and its chunkservers to a group that was recovered on another machine.
 
-    The former metaservers in DIR are stopped, and their directories are kept under other names.
-    `tidefs cluster prepare` then starts a new one.
+    DIR is the cluster directory of this machine. HOST:PORT is the address of a metaserver of the
+    recovered group. A TOKEN from `tidefs cluster reinvite` is needed if that group does not accept
+    the identity of this machine.
+
+    The former metaservers in DIR are stopped, and their data directories are preserved under other
+    names. `tidefs cluster prepare` then starts a new metaserver.
     """
     token, addresses = split_token(source.strip())
     click.echo("\n".join(rejoining.rejoin(directory, parse_addresses(addresses), token, yes=yes)))
 
 
-@click.command(short_help="Make a token for a machine that a recovered group does not accept")
+@click.command(short_help="Create a token for a machine that a recovered group does not accept")
 @click.argument("source", metavar="SOURCE")
 @click.argument("name", metavar="NAME")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
-@click.option("--metaserver", "has_metaserver", is_flag=True, help="It may have a metaserver.")
+@click.option(
+    "--metaserver",
+    "has_metaserver",
+    is_flag=True,
+    help="Also authorise the machine to run a metaserver.",
+)
 def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool) -> None:
-    """Invite the machine NAME with its existing directory and chunkservers. `tidefs cluster rejoin`
-    prints this command there, with the IDs of the chunkservers."""
+    """Create a token with which a machine can rejoin a recovered group.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
+    name for the machine, which keeps its cluster directory and its chunkservers. Each ID is the id
+    of one of these chunkservers (16 hexadecimal digits). On the refused machine, `tidefs cluster
+    rejoin` prints this command with the ids filled in.
+    """
     if name == "NAME":
         raise click.UsageError("replace NAME by a name for that machine, such as its host name")
     for one in ids:

@@ -25,16 +25,19 @@ REPORT_S = 2
 @click.argument(
     "destination", metavar="[DESTINATION]]", required=False, type=click.Path(path_type=Path)
 )
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
-    """List the caches that hold unsent work, or copy that work to DESTINATION.
+    """List the caches that hold unsent work, or export that work to DESTINATION.
 
-    CACHE is a mount point, the directory of a cache, or a directory that `-o cache_dir=` has named.
-    DESTINATION is a new or empty directory. It gets the unsent files under their paths in files/,
-    and a list of all changes in changes.txt.
+    CACHE is a mount point, a cache directory, or a directory that was given as `-o cache_dir=`
+    (default: all caches of this user). DESTINATION is a new or empty directory. It receives the
+    unsent files under their paths in files/, and a list of all changes in changes.txt. Without
+    DESTINATION, the caches are only listed.
 
-    No server and no access is needed. The cache may be in use or damaged, and is not changed.
-    Exit code 8: something could not be exported.
+    The command needs neither a server nor access to the cluster. The cache may be in use or
+    damaged, and is not changed.
+
+    Exit code 8: some of the work could not be exported.
     """
     found = survey(None if cache is None else _directories(cache), reads_mounted=True)
     found = [one for one in found if one.needs_attention]
@@ -50,7 +53,8 @@ def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
 
 
 def _directories(text: str) -> list[Path]:
-    """The caches that a user means. A mount point is not accessed: it may hang."""
+    """Resolve the argument CACHE to cache directories. A mount point is not accessed, because it
+    may hang."""
     point, mount = mountinfo.find(text)
     if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
         return directories
@@ -70,7 +74,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         click.echo(json.dumps({"caches": unsent_work.as_json(found)}, indent=2))
         return
     if not found:
-        click.echo("no cache has unsent work, conflicts or kept files")
+        click.echo("no cache has unsent work, conflicts or preserved files")
         return
     rows = [
         [one.point, "yes" if one.is_mounted else "no", ", ".join(one.words), str(one.directory)]
@@ -105,7 +109,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
 
 
 def _prepare(cache: Cache, destination: Path) -> None:
-    """Create the destination. Failure if to write there would change the cache or other files."""
+    """Create the destination. Failure if writing there would change the cache or existing files."""
     real = Path(os.path.realpath(destination))
     if real.is_relative_to(cache.directory) or (
         cache.is_mounted and real.is_relative_to(cache.point)
@@ -119,7 +123,7 @@ def _prepare(cache: Cache, destination: Path) -> None:
 
 
 def _progress() -> Callable[[str], None]:
-    """A function that names the current file from time to time."""
+    """Return a callback that prints the current file every REPORT_S seconds."""
     reported_at, files = time.monotonic(), 0
 
     def report(path: str) -> None:

@@ -42,7 +42,8 @@ _clock = RealClock()
 
 
 class Wanted(NamedTuple):
-    """What to test. ``judge``: the mode whose guarantees apply; None: those of each mode itself."""
+    """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
+    against its own."""
 
     tests: Sequence[Litmus]
     modes: Sequence[str]
@@ -50,20 +51,20 @@ class Wanted(NamedTuple):
     judge: str | None
 
     def tests_in(self, mode: str) -> list[Litmus]:
-        """Those that can be done and judged in this mode. To work without servers, for example, is
-        nothing that every mode can do."""
+        """Return the tests that can be run and evaluated in a mode. Not every mode can work
+        offline, for example."""
         needed = {mode, self.judge or mode}
         return [test for test in self.tests if needed <= test.guarantees.keys()]
 
 
 @click.command(
-    help="Test on the running cluster SOURCE what each consistency mode guarantees.\n\nThe command"
-    " mounts the cluster several times in a temporary folder and runs litmus tests: small"
-    " experiments that show when one mount sees the changes of another one. For each test it prints"
-    " which results occurred and how often, for how long old data was visible, and how many"
-    " requests to the servers each step needed. The tests use a new folder in the root of the file"
-    " system, which is removed afterwards.\n\nThe exit code is 1 when there was a result that the"
-    f" mode does not allow.\n\nSOURCE is {HELP}.",
+    help="Test the guarantees of each consistency mode on a running cluster.\n\nThe command"
+    " mounts the cluster several times in a temporary directory and runs litmus tests: small"
+    " experiments that show when one mount sees the changes of another. For each test it prints"
+    " the outcomes and their frequencies, how long stale data was visible, and how many requests"
+    " to the servers each step needed. The tests use a new directory in the root of the file"
+    " system, which is removed afterwards.\n\nExit code 1: an outcome occurred that the mode"
+    f" forbids.\n\nSOURCE is {HELP}.",
     epilog="\b\nTests for --only:\n"
     + "\n".join(f"{name}\n    {test.question}" for name, test in CATALOGUE.items()),
 )
@@ -78,14 +79,14 @@ class Wanted(NamedTuple):
     type=click.IntRange(1, 10_000),
     default=ROUNDS,
     show_default=True,
-    help="How often each test runs. Tests with races run several times in each round.",
+    help="The number of rounds of each test. Tests with races run several times in each round.",
 )
 @click.option(
     "--only",
     multiple=True,
     type=click.Choice(list(CATALOGUE)),
     metavar="NAME",
-    help="Run only this test (see below). Repeat the option for several tests.",
+    help="Run only this test (see below). Repeat the option for several tests. Default: all tests.",
 )
 @click.option(
     "--report",
@@ -98,13 +99,14 @@ class Wanted(NamedTuple):
 @click.option(
     "--kill-leader",
     is_flag=True,
-    help="From time to time, kill the leading metaserver (kill -9) between two steps, and start it"
-    " again. Only for a cluster in a folder on this machine.",
+    help="Periodically kill the leader (SIGKILL) between two steps, and restart it. SOURCE must be"
+    " a cluster directory.",
 )
 @click.option(
     "--as-if",
     type=click.Choice(LEASED),
-    help="Judge the results by the guarantees of this mode instead.",
+    help="Check all outcomes against the guarantees of this mode. Default: each tested mode is"
+    " checked against its own.",
 )
 def semantics(
     source: str,
@@ -117,13 +119,13 @@ def semantics(
     kill_leader: bool,
     as_if: str | None,
 ) -> None:
-    """Check the arguments before anything is mounted."""
+    """Run the tests. Arguments are validated before anything is mounted."""
     tests = [test for name, test in CATALOGUE.items() if not only or name in only]
     wanted = _checked(Wanted(tests, _modes(modes), rounds, as_if))
     target = Target(source)
     if kill_leader and target.cluster is None:
         raise Failure(
-            Exit.USAGE, f"--kill-leader: {source} is not a folder; give the folder of the cluster"
+            Exit.USAGE, f"--kill-leader: {source} is not a directory; give the cluster directory"
         )
     check_machine()
     if report is not None:
@@ -158,7 +160,7 @@ def _modes(text: str | None) -> list[str]:
 
 
 def _checked(wanted: Wanted) -> Wanted:
-    """Without the modes in which there is nothing to test; Failure when none is left."""
+    """Drop the modes to which no selected test applies. Failure if no mode remains."""
     modes = [mode for mode in wanted.modes if wanted.tests_in(mode)]
     if modes:
         return wanted._replace(modes=modes)
@@ -171,20 +173,21 @@ def _checked(wanted: Wanted) -> Wanted:
 
 
 def _check_place(report: Path) -> None:
-    """Check the place of the report before the tests, not after them."""
+    """Check that the report can be written, before any time is spent on tests."""
     directory = report.absolute().parent
     if not directory.is_dir():
         raise Failure(
-            Exit.LACKING, f"--report: the folder {directory} does not exist; create it first"
+            Exit.LACKING, f"--report: the directory {directory} does not exist; create it first"
         )
     if not os.access(directory, os.W_OK):
         raise Failure(
-            Exit.LACKING, f"--report: no permission to write to {directory}; choose another folder"
+            Exit.LACKING,
+            f"--report: no permission to write to {directory}; choose another directory",
         )
 
 
 def _check_led(target: Target) -> None:
-    """NOT_LEADER or DISCONNECTED when there is no leader. A mount would wait for one."""
+    """Raise NOT_LEADER or DISCONNECTED if there is no leader; a mount would block instead."""
 
     async def ask(client: RpcClient) -> None:
         await target.observer(client).wait_leader(STATUS_TIMEOUT_MS)

@@ -1,4 +1,4 @@
-"""``tidefs snapshot``: directories as they were."""
+"""``tidefs snapshot``: create, list, schedule, restore and remove snapshots."""
 
 import errno
 import json
@@ -33,11 +33,11 @@ _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path))
 
 @click.group("snapshot")
 def snapshot() -> None:
-    """Keep directories as they are at this moment.
+    """Create, list, schedule, restore and remove snapshots of directories.
 
-    PATH is a directory in a mount. What is in its snapshots can be read at PATH/.snapshots/NAME, on
-    each mount. A snapshot takes no time, and only the space of what is changed after it. The owner
-    of PATH and root can change its snapshots; anybody who may read PATH can list them.
+    A snapshot of the directory PATH can be read at PATH/.snapshots/NAME on every mount. Creating a
+    snapshot copies no data, and it occupies space only for data that changes afterwards. The owner
+    of PATH and root can change its snapshots; anyone who can read PATH can list them.
     """
 
 
@@ -45,7 +45,11 @@ def snapshot() -> None:
 @_path
 @click.argument("name", metavar="[NAME]", required=False)
 def create(path: Path, name: str | None) -> None:
-    """Make a snapshot of PATH, with everything below it. NAME: the time, unless told."""
+    """Create a snapshot of a directory tree.
+
+    PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
+    YYYY-MM-DDTHH.MM.SS).
+    """
     place, name = snapshots.place_of(path), name or snapshots.new_name()
     snapshots.create(place, name)
     click.echo(f"see {place.within(name)}")
@@ -53,11 +57,15 @@ def create(path: Path, name: str | None) -> None:
 
 @snapshot.command("list")
 @click.argument("source", metavar="PATH|SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def list_(source: str, as_json: bool) -> None:
-    """Show snapshots and schedules: those of the directory PATH, or all of the cluster SOURCE.
+    """List the snapshots and schedules of a directory, or of a whole cluster.
 
-    SPACE is the size of the data that the files have lost since, and that no newer snapshot has.
+    PATH is a directory in a mount. SOURCE is the cluster directory, or metaserver addresses
+    (host:port, comma-separated).
+
+    The column SPACE is the size of the data in a snapshot that is in neither the live files nor a
+    newer snapshot.
     """
     place = snapshots.place_of_source(source)
     if place.mount is not None:
@@ -75,7 +83,7 @@ def _list_directory(path: Path, found: Listing, as_json: bool) -> None:
     if found.snapshots:
         click.echo("\n".join(table([_HEADING, *map(_cells, found.snapshots)])))
     else:
-        click.echo(f"{path} has no snapshots; make one:  tidefs snapshot create {path}")
+        click.echo(f"{path} has no snapshots; create one:  tidefs snapshot create {path}")
     if found.schedules:
         click.echo(_schedule(schedule))
     if schedule.problem:
@@ -103,7 +111,7 @@ def _list_cluster(found: Listing, paths: dict[int, str], as_json: bool) -> None:
         rows = [[on_one_line(path(one.snapshot.directory)), *_cells(one)] for one in listed]
         click.echo("\n".join(table([["PATH", *_HEADING], *rows])))
     else:
-        click.echo("the cluster has no snapshots; make one:  tidefs snapshot create PATH")
+        click.echo("the cluster has no snapshots; create one:  tidefs snapshot create PATH")
     if schedules:
         rows = [
             [on_one_line(path(one.directory)), str(one.hourly), str(one.daily), one.problem]
@@ -128,13 +136,24 @@ def _schedule_json(one: ScheduleState) -> dict[str, object]:
 
 @snapshot.command()
 @_path
-@click.option("--hourly", metavar="N", type=_KEPT, help="Keep N hourly snapshots; 0: make none.")
-@click.option("--daily", metavar="N", type=_KEPT, help="Keep N daily snapshots; 0: make none.")
+@click.option(
+    "--hourly",
+    metavar="N",
+    type=_KEPT,
+    help="Create a snapshot every hour, and retain the newest N; 0 stops hourly snapshots.",
+)
+@click.option(
+    "--daily",
+    metavar="N",
+    type=_KEPT,
+    help="Create a snapshot every day, and retain the newest N; 0 stops daily snapshots.",
+)
 def keep(path: Path, hourly: int | None, daily: int | None) -> None:
-    """Make snapshots of PATH each hour and each day, and delete all but the last N of each kind.
+    """Schedule hourly and daily snapshots of a directory, and set how many are retained.
 
-    The metaservers do that while they run. Times are in UTC. An option that is omitted keeps its
-    value. Without any option the schedule ends, and the snapshots stay.
+    PATH is a directory in a mount. The metaservers run the schedule, in UTC, and delete all but the
+    newest N snapshots of each kind. An omitted option is unchanged. Without any option, the
+    schedule is removed and the existing snapshots are retained.
     """
     if hourly is None and daily is None:
         hourly = daily = 0
@@ -156,11 +175,11 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
 @_path
 @click.argument("name", metavar="NAME")
 def restore(path: Path, name: str) -> None:
-    """Make PATH what it was at the snapshot NAME.
+    """Restore a directory tree to the state of a snapshot.
 
-    What is there before is kept in another snapshot, whose name is printed. Nobody should change
-    files below PATH meanwhile. Other volumes below it stay as they are. If it is interrupted,
-    repeat it.
+    PATH is a directory in a mount, and NAME is one of its snapshots. The current state is first
+    saved in another snapshot, whose name is printed. Do not change files below PATH during the
+    restore. Other volumes below PATH are not affected. If the command is interrupted, repeat it.
     """
     place = snapshots.place_of(path)
     check_connected(path)
@@ -177,7 +196,7 @@ def restore(path: Path, name: str) -> None:
         raise Failure(
             Exit.WRONG,
             f"{error.filename or path}: {error.strerror}; nothing was changed: repeat the command"
-            " as somebody who can read all of it",
+            " as a user who can read the whole tree",
         ) from None
     before = _unused_name(place, f"before-restore-{snapshots.new_name()}")
     snapshots.create(place, before)
@@ -188,15 +207,15 @@ def restore(path: Path, name: str) -> None:
         remedy = _REMEDIES.get(error.errno or 0, "remove the cause")
         raise Failure(
             Exit.WRONG,
-            f"{error.filename or path}: {error.strerror}; a part is restored, and what was there is"
-            f" in {place.within(before)}: {remedy} and repeat the command, or undo it with"
-            f" `tidefs snapshot restore {path} {before}`",
+            f"{error.filename or path}: {error.strerror}; the restore is incomplete, and the"
+            f" previous state is in {place.within(before)}: {remedy} and repeat the command, or"
+            f" undo it with `tidefs snapshot restore {path} {before}`",
         ) from None
-    click.echo(f"{path} is as it was at {name}; what was there is in {place.within(before)}")
+    click.echo(f"{path} is as it was at {name}; the previous state is in {place.within(before)}")
 
 
 def _unused_name(place: snapshots.Place, wanted: str) -> str:
-    """Two commands may run in the same second."""
+    """Append a number to a snapshot name that is taken: two commands may run in the same second."""
     name, number = wanted, 1
     while place.within(name).exists():
         number += 1
@@ -208,7 +227,11 @@ def _unused_name(place: snapshots.Place, wanted: str) -> str:
 @_path
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 def remove(path: Path, names: tuple[str, ...]) -> None:
-    """Remove snapshots of PATH. Their space is free soon after."""
+    """Remove snapshots of a directory.
+
+    PATH is a directory in a mount, and each NAME is one of its snapshots. Their space is freed in
+    the background.
+    """
     distinct = list(dict.fromkeys(names))
     snapshots.remove(snapshots.place_of(path), distinct)
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
@@ -227,7 +250,7 @@ def _date(time_ns: int) -> str:
 
 
 class Progress:
-    """Says every second how much is done."""
+    """Reports the numbers of files and bytes done, once a second."""
 
     def __init__(self, tell: Callable[[str], None], what: str) -> None:
         self._tell = tell

@@ -23,19 +23,21 @@ Statistics = dict[str, Any]
 
 @click.command()
 @click.argument("mount_point", metavar="MOUNT")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
     "--watch",
     metavar="EVERY",
     is_flag=False,
     flag_value="1s",
-    help="Print a line with the changes at this interval (default: 1s), until interrupted.",
+    help="Print one line of counts per interval EVERY, such as 5s (default: 1s), until"
+    " interrupted.",
 )
 def stats(mount_point: str, as_json: bool, watch: str | None) -> None:
-    """Show the requests of the mount at MOUNT (or any path in it) since it was mounted.
+    """Show the request counts and cache hit rates of a mount, since it was mounted.
 
-    FROM MEMORY is the share of kernel requests that needed no server. Requests that the kernel
-    answers from its own cache are not counted. ROUND TRIPS are requests to servers.
+    MOUNT is a mount point, or any path below it. FROM MEMORY is the share of kernel requests that
+    needed no server. Requests that the kernel answers from its own cache are not counted. ROUND
+    TRIPS are requests to servers.
     """
     if watch is not None:
         trio.run(_watch, lambda: read_json(mount_point, STATS), _every_s(watch))
@@ -55,7 +57,7 @@ def _every_s(text: str) -> float:
 
 
 def lines(found: Statistics) -> list[str]:
-    """The statistics as text."""
+    """Format the statistics as text."""
     operations, waited = found["operations"], found["waited"]
     asked = [["THE KERNEL ASKED", "TIMES", "FROM MEMORY"]]
     for name in sorted(operations, key=lambda name: (-operations[name], name)):
@@ -87,7 +89,7 @@ def _part(asked: int, waited: int) -> str:
 
 
 async def _watch(look: Callable[[], Statistics], every_s: float) -> None:
-    """Print until interrupted."""
+    """Print one line per interval until interrupted."""
     before = look()
     for number in itertools.count():
         if number % LINES_PER_HEADING == 0:
@@ -101,7 +103,7 @@ async def _watch(look: Callable[[], Statistics], every_s: float) -> None:
 
 
 def line(before: Statistics, now: Statistics) -> str:
-    """What was done between two readings."""
+    """Format the difference between two samples."""
     asked, waited, trips = (
         _sum(now[key].values()) - _sum(before[key].values())
         for key in ("operations", "waited", "round_trips")

@@ -1,4 +1,4 @@
-"""``tidefs status``: servers, space, copies, and problems."""
+"""``tidefs status``: show the servers, space, replication and health of a cluster."""
 
 import json
 
@@ -32,17 +32,18 @@ from ..local_cluster.mount_refs import live_refs
 
 
 @click.command(
-    help="Show the servers, free space, missing copies and problems of a cluster.\n\n"
-    "Exit code 0: the cluster is healthy. 1: there is a problem. 3: no metaserver leads or answers."
-    f"\n\nSOURCE is {HELP}."
+    help="Show the servers, free space, replication and health checks of a cluster.\n\nExit code"
+    " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
+    f" answers.\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
     "--metrics",
     "as_metrics",
     is_flag=True,
-    help="Print the metrics of the cluster and its metaservers in the format of Prometheus.",
+    help="Print the metrics of the cluster and its metaservers in the Prometheus text format,"
+    " instead of the status.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
@@ -64,7 +65,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
 
 
 def _print_metrics(target: Target) -> Exit:
-    """Print the metrics; members that do not answer are in them, too."""
+    """Print the metrics, which also report the members that do not answer."""
     members = run_with_client(target.way, lambda client: metrics.collect(target, client))
     click.echo(metrics.prometheus_text(members), nl=False)
     for warning in filter(None, (one.warning for one in members)):
@@ -74,7 +75,7 @@ def _print_metrics(target: Target) -> Exit:
 
 
 def look(target: Target) -> tuple[Report, Exit]:
-    """The report on a cluster, and the exit code."""
+    """Query a cluster, and return its report and the exit code."""
 
     async def ask(client: RpcClient) -> tuple[Status | TideError, GroupView]:
         return await leader_status(target.observer(client))
@@ -100,24 +101,24 @@ def look(target: Target) -> tuple[Report, Exit]:
 
 
 def _access(target: Target, *, answers: bool) -> str:
-    """Who may use its ports; empty: it has none, or that is not known."""
+    """Describe who may connect to the ports; empty if there are no ports or that is unknown."""
     cluster = target.cluster
     if cluster is None and not (answers and target.addresses[0].startswith("tcp:")):
         return ""
     if authority_of(target):
-        return "machines that were let in: `tidefs access list` shows them"
+        return "enrolled machines: `tidefs access list` shows them"
     if cluster is None:
-        return "everybody who can reach its ports; to close them: see `tidefs access --help`"
+        return "anyone who can reach its ports; to secure them: see `tidefs access --help`"
     if not any(member.port for member in cluster.file.members):
         return ""
     return (
-        "everybody who can reach its ports, which are on this machine only; to close them:"
-        f" `tidefs access enable {cluster.directory}`"
+        "anyone who can reach its ports, which are on this machine only; to secure them: `tidefs"
+        f" access enable {cluster.directory}`"
     )
 
 
 def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
-    """The report as text."""
+    """Format the report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
     lines += [f"  {line}" for line in _findings(report)]
@@ -125,8 +126,8 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
         lines += ["", f"cluster  {report.cluster}"]
     if report.reachable:
         missing = report.chunks_missing_copies
-        copies = f"{missing:,} lack copies" if missing else "all have their copies"
-        each = f", for {count(report.replicas, 'copy', 'copies')} of everything"
+        copies = f"{missing:,} under-replicated" if missing else "all fully replicated"
+        each = f", at {count(report.replicas, 'replica')} of each chunk"
         space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
         lines += [
             f"space    {space}{each if report.replicas > 1 else ''}",

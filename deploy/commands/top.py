@@ -36,14 +36,23 @@ Rates = dict[str, Any]
     f"\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")
-@click.option("--interval", default="2s", metavar="DURATION", help="Of a report (default: 2s).")
 @click.option(
-    "--count", "reports", type=click.IntRange(min=1), metavar="N", help="Exit after N reports."
+    "--interval",
+    default="2s",
+    metavar="DURATION",
+    help="The time that each report covers, at least 100ms (default: 2s).",
+)
+@click.option(
+    "--count",
+    "reports",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Exit after N reports. Default: run until interrupted.",
 )
 @click.option("--once", is_flag=True, help="Exit after one report; same as --count 1.")
 @click.option("--json", "as_json", is_flag=True, help="Print each report as one line of JSON.")
 def top(source: str, interval: str, reports: int | None, once: bool, as_json: bool) -> None:
-    """On a terminal, each report of an endless run replaces the previous one."""
+    """Print reports. On a terminal, and without --count, each replaces the previous one."""
     if once and reports not in (None, 1):
         raise Failure(Exit.USAGE, "--once and --count exclude each other")
     reports = 1 if once else reports
@@ -71,7 +80,7 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
         if reports is not None:
             raise
     except BaseExceptionGroup as group:
-        if group.subgroup(BrokenPipeError) is None:  # else the reader has left, as head(1) does
+        if group.subgroup(BrokenPipeError) is None:  # a closed pipe is normal, as with head(1)
             raise
 
 
@@ -92,7 +101,8 @@ async def _watch(
     reports: int | None,
     show: Callable[[Interval], None],
 ) -> None:
-    """An endless run that has begun outlasts any outage; other runs fail without a leader."""
+    """Report at each interval. Once started, an unlimited run survives any outage; other runs fail
+    without a leader."""
     leader, is_patient = LeaderClient(target.observer(client)), False
 
     async def ask() -> Activity:
@@ -120,7 +130,7 @@ async def _watch(
 
 
 def lines(source: str, interval: Interval, height: int | None = None) -> list[str]:
-    """A report as text, in at most ``height`` lines."""
+    """Format a report as text, in at most ``height`` lines."""
     report = interval.as_builtins()
     text = [f"{on_one_line(source)}: the last {interval.seconds:.1f} s"]
     if interval.interrupted:

@@ -34,8 +34,8 @@ def _duration(context: click.Context, parameter: click.Parameter, text: str | No
 def trash() -> None:
     """List, restore and purge deleted files.
 
-    PATH is the place in a mount where the files were; it need not exist. The commands work with the
-    permissions of the user, and stay within the volume of PATH.
+    The subcommands take the original path of the files in a mount. They run with the permissions of
+    the calling user, and stay within the volume of that path.
     """
 
 
@@ -43,7 +43,10 @@ def trash() -> None:
 @_path
 @click.option("--json", "as_json", is_flag=True, help="Print the list as JSON.")
 def list_(path: Path, as_json: bool) -> None:
-    """List what was deleted or replaced at and below PATH, the oldest first."""
+    """List the files that were deleted or replaced at or below PATH, oldest first.
+
+    PATH is the original path in a mount; it need not exist.
+    """
     with _os_errors("the trash cannot be read"):
         found = _search(resolved(path))
         deleted = sorted(_deleted(found), key=lambda one: one.entry.deleted_ns)
@@ -64,22 +67,27 @@ def list_(path: Path, as_json: bool) -> None:
     "target",
     metavar="TARGET",
     type=click.Path(path_type=Path, readable=False),
-    help="Restore PATH under this name.",
+    help="Restore to the path TARGET. Default: the original path.",
 )
 @click.option(
     "--within",
     "within_ms",
     metavar="TIME",
     callback=_duration,
-    help="Restore what any process deleted within TIME, such as 10m, before the last deletion.",
+    help="Restore everything that any process deleted within TIME, such as 10m, before the last"
+    " deletion.",
 )
 @click.option(
-    "--all", "everything", is_flag=True, help="Restore the latest version of every deleted name."
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Restore the latest version of every deleted file and directory at or below PATH.",
 )
 def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
-    """Undo the last deletion at PATH: restore the file or the tree that one process has removed.
+    """Undo the last deletion at PATH: restore the file or tree that one process removed.
 
-    Existing files are never replaced. If the command is interrupted, repeat it.
+    PATH is the original path in a mount; it need not exist. Existing files are never replaced. If
+    the command is interrupted, repeat it.
     """
     with _os_errors("the trash cannot be read"):
         path = resolved(path)
@@ -93,8 +101,8 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     if not chosen:
         raise Failure(
             Exit.WRONG,
-            f"the trash has nothing to restore at {path}: name the place where the files were,"
-            " as `tidefs trash list` shows it",
+            f"the trash has nothing to restore at {path}: give the original path of the files, as"
+            " `tidefs trash list` shows it",
         )
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work = TreeRestoring(found.items, chosen, path, target, _progress("restored"))
@@ -126,7 +134,10 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
 @trash.command()
 @_path
 def empty(path: Path) -> None:
-    """Purge everything that was deleted at and below PATH. This cannot be undone."""
+    """Permanently purge everything that was deleted at or below PATH.
+
+    PATH is the original path in a mount; it need not exist. A purge cannot be undone.
+    """
     with _os_errors("the trash cannot be read"):
         found = _search(resolved(path))
     purged, kept, progress = 0, 0, _progress("purged")
@@ -148,7 +159,7 @@ def empty(path: Path) -> None:
 
 
 def _search(path: Path) -> Found:
-    """Search the trash, and name the parts that the search leaves out."""
+    """Search the trash, and report the parts that could not be searched."""
     found = search(path, _progress("found"))
     for directory in found.denied:
         say(f"{on_one_line(str(directory))}: permission denied")
@@ -167,7 +178,7 @@ def _deleted(found: Found) -> list[Item]:
 
 
 def _status(item: Item) -> os.stat_result | None:
-    """None if the item was purged meanwhile, or its directory may not be searched."""
+    """Return the status of an item; None if it was purged or its directory is not searchable."""
     with suppress(FileNotFoundError, PermissionError):
         return item.path.lstat()
     return None

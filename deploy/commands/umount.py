@@ -1,4 +1,4 @@
-"""``tidefs umount``: end a mount after everything was written to the servers."""
+"""``tidefs umount``: unmount after flushing all writes to the servers."""
 
 from pathlib import Path
 
@@ -23,11 +23,11 @@ from ..local_cluster.mount_refs import stop_if_unused
 @click.argument("mount_point", metavar="MOUNTPOINT")
 @click.option("--lazy", is_flag=True, help="Detach the mount now, even if it is in use.")
 def umount(mount_point: str, lazy: bool) -> None:
-    """Unmount MOUNTPOINT.
+    """Unmount the file system on MOUNTPOINT.
 
-    The command returns when everything that was written is on the servers. A mount in mode coda
-    does not wait for servers that do not answer: it keeps the changes on this machine. After the
-    last unmount the command also stops the servers that `tidefs mount` started.
+    The command returns when all writes have reached the servers. A mount in mode coda does not wait
+    for unreachable servers: its changes stay in the offline log on this machine. After the last
+    unmount, the command also stops the servers that `tidefs mount` started.
     """
     point, mount = mountinfo.find(mount_point)
 

@@ -1,4 +1,4 @@
-"""``tidefs up``: start a cluster on this machine, or the servers of it that do not run."""
+"""``tidefs up``: create a cluster on this machine, or start its stopped servers."""
 
 from contextlib import suppress
 
@@ -34,7 +34,8 @@ QUIET_WAIT_MS = 2_000
     "--metaservers",
     type=int,
     metavar="N",
-    help="The number of metaservers (default: 1). 3 survive the loss of one, 5 the loss of two.",
+    help="The number of metaservers (default: 1). Must be odd: 3 tolerate one failure, 5 tolerate"
+    " two.",
 )
 @click.option(
     "--chunkservers",
@@ -46,15 +47,16 @@ QUIET_WAIT_MS = 2_000
     "--replicas",
     type=int,
     metavar="N",
-    help=f"The number of copies of all data (default: {REPLICAS_DEFAULT}, or one on each"
+    help=f"The number of replicas of each chunk (default: {REPLICAS_DEFAULT}, or one on each"
     " chunkserver if there are fewer).",
 )
 @click.option(
     "--address",
     metavar="HOST",
     default="",
-    help="The address of this machine for others. The cluster then has a certificate authority, and"
-    " only machines that `tidefs access add` has let in can use its ports.",
+    help="The host name or IP address at which other machines reach this one. The cluster is then"
+    " secured with mutual TLS, and accepts only machines enrolled with `tidefs access add`."
+    " Default: the cluster is reachable from this machine only.",
 )
 @click.option(
     "--foreground",
@@ -62,7 +64,9 @@ QUIET_WAIT_MS = 2_000
     help="Supervise the servers of this machine: restart them when they crash, and stop them at"
     " SIGTERM. `tidefs install-helpers --systemd DIR` writes a service that runs this.",
 )
-@click.option("--no-create", is_flag=True, help="Fail if DIR contains no cluster.")
+@click.option(
+    "--no-create", is_flag=True, help="Fail if DIR contains no cluster, instead of creating one."
+)
 @click.pass_context
 def up(
     context: click.Context,
@@ -74,11 +78,12 @@ def up(
     foreground: bool,
     no_create: bool,
 ) -> None:
-    """Start a cluster on this machine. All its data is in the directory DIR.
+    """Create or start a cluster on this machine.
 
-    If DIR is empty or does not exist, a new cluster is created. Otherwise the servers that do not
-    run are started. The cluster runs until `tidefs down DIR`. Use DIR as the SOURCE of `tidefs
-    mount`, `tidefs status` and other commands.
+    DIR is the cluster directory, which holds all configuration and data. If DIR is empty or does
+    not exist, a new cluster is created. Otherwise its stopped servers are started, and any options
+    must match the existing cluster. The cluster runs until `tidefs down DIR`. Use DIR as the SOURCE
+    of `tidefs mount`, `tidefs status` and other commands.
     """
     path = parse_directory(directory)
     if no_create and not is_cluster(path):
@@ -104,14 +109,14 @@ def up(
         elif address and address != cluster.file.address:
             raise Failure(
                 Exit.USAGE,
-                f"the cluster in {path} was made without this address: `tidefs access enable"
+                f"the cluster in {path} was created without this address: `tidefs access enable"
                 f" {path} --address {address}` changes that",
             )
         lock = context.with_resource(SupervisorLock(path)) if foreground else None
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)
         if not foreground:
-            cluster.check_address()  # also if all servers run
+            cluster.check_address()  # even if all servers are running
         started = Started([], {}) if foreground else cluster.start(say)
     if lock is not None:
         supervise(cluster, lock)
@@ -121,7 +126,7 @@ def up(
 
 
 def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | None) -> Shape:
-    """The requested shape, with defaults for what is not given."""
+    """Return the requested numbers of servers and replicas, with defaults filled in."""
     chunkservers = CHUNKSERVERS_DEFAULT if chunkservers is None else chunkservers
     return Shape(
         metaservers=1 if metaservers is None else metaservers,
@@ -134,7 +139,8 @@ def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | No
 def _check_same(
     cluster: Cluster, metaservers: int | None, chunkservers: int | None, replicas: int | None
 ) -> None:
-    """Failure(USAGE) when the cluster in the directory has another shape than requested."""
+    """Failure(USAGE) if the existing cluster has other numbers of servers or replicas than
+    requested."""
     found = {
         "--metaservers": (metaservers, cluster.file.group_size()),
         "--chunkservers": (chunkservers, len(cluster.file.of(CHUNKSERVER))),
@@ -145,15 +151,15 @@ def _check_same(
         " cluster runs",
         "--chunkservers": f"`tidefs chunkserver add|remove {cluster.directory}` changes that while"
         " the cluster runs",
-        "--replicas": f"omit the option; `tidefs cluster set {cluster.directory} --copies N`"
+        "--replicas": f"omit the option; `tidefs cluster set {cluster.directory} --replicas N`"
         " changes the count",
     }
     for option, (wanted, there) in found.items():
         if wanted is not None and wanted != there:
-            remedy = remedies.get(option, "omit the option, or use another folder")
+            remedy = remedies.get(option, "omit the option, or use another directory")
             raise Failure(
                 Exit.USAGE,
-                f"{option} {wanted}: the cluster in {cluster.directory} was made with {there};"
+                f"{option} {wanted}: the cluster in {cluster.directory} was created with {there};"
                 f" {remedy}",
             )
 
@@ -179,7 +185,7 @@ def _tell(cluster: Cluster, started: Started) -> None:
 
 
 def _leader(cluster: Cluster) -> str:
-    """The leader, as soon as there is one and the files can be used."""
+    """Wait for a leader, which makes the file system usable, and return a line that names it."""
     leader = run_with_client(way_to(cluster), lambda client: _wait_leader(cluster, client)).leader
     assert leader is not None, "wait_leader returns when there is one"
     assert leader.status is not None
@@ -189,7 +195,7 @@ def _leader(cluster: Cluster) -> str:
 
 
 async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
-    """Wait for a leader, and say what is missing. TideError: there is none in time."""
+    """Wait for a leader, and report the cause of a delay. TideError if none is elected in time."""
     observer = observer_of(cluster, client)
     with suppress(TideError):
         return await observer.wait_leader(QUIET_WAIT_MS)
@@ -211,7 +217,8 @@ async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
 
 
 def _check_not_fenced(cluster: Cluster) -> None:
-    """A metaserver of a replaced group learns that only after its start."""
+    """Fail if a local metaserver is fenced. A member of a replaced group detects this only after it
+    starts."""
     for member in cluster.file.of(METASERVER):
         if is_fenced(cluster.member_directory(member)):
             raise TideError(Code.FOREIGN_FOLDER, cluster.fenced_message(member))

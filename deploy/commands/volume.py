@@ -1,4 +1,4 @@
-"""``tidefs volume``: directories with a quota, a number of copies and a mode of their own."""
+"""``tidefs volume``: manage subtrees with their own quota, replica count and mode."""
 
 import json
 from collections.abc import Callable
@@ -24,7 +24,7 @@ HEADING = ["NAME", "USED", "QUOTA", "FILES", "OF", "COPIES", "MODE", "WHERE"]
 
 
 def bytes_or_none(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
-    """The value of an option that is a size; 0 for none."""
+    """Parse a size option; ``none`` gives 0."""
     if text is None or text == NONE:
         return None if text is None else 0
     try:
@@ -37,7 +37,7 @@ def bytes_or_none(context: click.Context, option: click.Parameter, text: str | N
 
 
 def number_or_none(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
-    """The value of an option that is a count; 0 for none."""
+    """Parse a count option; ``none`` gives 0."""
     if text is None or text == NONE:
         return None if text is None else 0
     digits = text.replace(",", "").replace("_", "")
@@ -63,16 +63,17 @@ def _time(context: click.Context, parameter: click.Parameter, text: str | None) 
 
 _source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
-_json = click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 _nowhere = click.option(
     "--nowhere",
     is_flag=True,
-    help="Keep the volume in no directory: its files cannot be found, and are kept.",
+    help="Attach the volume to no directory. Its files are preserved, but have no path in the"
+    " directory tree.",
 )
 
 
 def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The options for the settings of a volume."""
+    """Add the options for the settings of a volume to a command."""
     for option in (
         click.option(
             "--mode",
@@ -84,21 +85,23 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
             "--copies",
             metavar="N",
             callback=number_or_none,
-            help=f"The number of copies of the data; {NONE}: the number of the cluster.",
+            help=f"The number of replicas of each chunk in the volume; {NONE}: the replica count"
+            " of the cluster.",
         ),
         click.option(
             "--files",
             "inodes_max",
             metavar="N",
             callback=number_or_none,
-            help=f"The most files and directories that it may have, or {NONE}.",
+            help=f"The maximum number of files and directories in the volume; {NONE}: no limit.",
         ),
         click.option(
             "--quota",
             "bytes_max",
             metavar="SIZE",
             callback=bytes_or_none,
-            help=f"The most data that it may have, such as 10GiB, or {NONE}. Only one copy counts.",
+            help=f"The maximum data in the volume, such as 10GiB, counting one replica; {NONE}: no"
+            " limit.",
         ),
     ):
         command = option(command)
@@ -111,12 +114,12 @@ def _chosen(mode: str | None, **numbers: int | None) -> Settings:
 
 @click.group(
     "volume",
-    help="Create and change volumes.\n\nA volume is a directory with a quota, a number of copies"
-    " and a consistency mode of its own. Files cannot be renamed into or out of a volume: mv copies"
-    f" them instead.\n\nSOURCE is {HELP}. The cluster must be running.",
+    help="Create and change volumes.\n\nA volume is a subtree with its own quota, replica count"
+    " and consistency mode. Files cannot be renamed into or out of a volume: mv copies them"
+    f" instead.\n\nSOURCE is {HELP}. The cluster must be running.",
 )
 def volume() -> None:
-    """The subcommands are below."""
+    """The command group. Its help text is in the decorator."""
 
 
 @volume.command(
@@ -124,13 +127,22 @@ def volume() -> None:
 )
 @_source
 @_name
-@click.option("--at", "path", metavar="PATH", help="The path in the file system (default: /NAME).")
+@click.option(
+    "--at",
+    "path",
+    metavar="PATH",
+    help="The path of the volume from the root of the file system; it must not exist yet (default:"
+    " /NAME).",
+)
 @_nowhere
 @_settings
 def create(source: str, name: str, path: str | None, nowhere: bool, **chosen: Any) -> None:
-    """Create a volume.
+    """Create the volume NAME.
 
-    PATH begins at the root of the file system, and must not exist yet.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    By default, the volume has no quota, and uses the replica count of the cluster and the default
+    consistency mode.
     """
     place = _place(path, nowhere) if path is not None or nowhere else f"/{name}"
     settings = _chosen(**chosen)
@@ -144,7 +156,10 @@ def create(source: str, name: str, path: str | None, nowhere: bool, **chosen: An
 @_source
 @_json
 def list_(source: str, as_json: bool) -> None:
-    """List the volumes with their usage, quota and settings."""
+    """List the volumes with their usage, quota and settings.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
     found = in_session(Target(source), volumes.reports)
     if as_json:
         click.echo(json.dumps({"volumes": [one.as_builtins() for one in found]}, indent=2))
@@ -152,7 +167,9 @@ def list_(source: str, as_json: bool) -> None:
         click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
 
 
-@volume.command("set", short_help="Change the mode, copies, quota or trash of a volume")
+@volume.command(
+    "set", short_help="Change the mode, replica count, quota or trash retention of a volume"
+)
 @_source
 @_name
 @_settings
@@ -161,10 +178,16 @@ def list_(source: str, as_json: bool) -> None:
     "trash_ms",
     metavar="TIME",
     callback=_time,
-    help=f"How long deleted files can be found in .trash, such as 7d (default: 1d), or {NONE}.",
+    help=f"How long deleted files are retained in .trash, such as 7d (initially 1d); {NONE}"
+    " disables the trash.",
 )
 def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
-    """Change the settings of a volume. Copies are added and removed in the background."""
+    """Change the settings of the volume NAME.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    Omitted settings are unchanged. Replicas are added or deleted in the background.
+    """
     if trash_ms is not None:
         target, seconds = Target(source), trash_ms // 1000
         in_session(target, lambda session: volumes.set_trash(session, name, seconds))
@@ -174,7 +197,7 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
         _change(source, name, _chosen(**chosen))
     elif trash_ms is None:
         raise Failure(
-            Exit.USAGE, "nothing to change: give --mode, --copies, --quota, --files or --trash"
+            Exit.USAGE, "nothing to change: give --mode, --replicas, --quota, --files or --trash"
         )
 
 
@@ -183,9 +206,12 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
 @_name
 @click.argument("bytes_max", metavar="SIZE", callback=bytes_or_none)
 def quota(source: str, name: str, bytes_max: int) -> None:
-    """Change the quota of a volume: SIZE, such as 10GiB, or none.
+    """Set the space quota of the volume NAME.
 
-    A quota below the current usage deletes nothing. Files cannot grow then until enough data is
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). SIZE is
+    the maximum data in the volume, such as 10GiB, counting one replica; `none` removes the limit.
+
+    A quota below the current usage deletes nothing, but files cannot grow until enough data is
     deleted.
     """
     _change(source, name, Settings(bytes_max=bytes_max))
@@ -197,7 +223,11 @@ def quota(source: str, name: str, bytes_max: int) -> None:
 @click.argument("path", metavar="[PATH]", required=False)
 @_nowhere
 def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
-    """Move a volume with all its files to PATH, which must not exist yet."""
+    """Move the volume NAME with all its files to another path, or detach it.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). PATH
+    starts at the root of the file system, and must not exist yet. Give either PATH or --detached.
+    """
     place = _place(path, nowhere)
     moved = in_session(Target(source), lambda session: volumes.mount(session, name, place))
     click.echo(_sentence(moved))
@@ -206,12 +236,17 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
 @volume.command("remove", short_help="Delete a volume; --force: with all its files")
 @_source
 @_name
-@click.option("--force", is_flag=True, help="Also delete the files in it.")
+@click.option(
+    "--force", is_flag=True, help="Delete the volume even if it is not empty, with all its files."
+)
 def remove(source: str, name: str, force: bool) -> None:
-    """Delete a volume.
+    """Delete the volume NAME.
 
-    With --force its files are deleted in the background: `tidefs volume list` shows how many are
-    left. Volumes inside it are kept, but are then in no directory.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    The volume must be empty, unless --force is given. Its files are then deleted in the background;
+    `tidefs volume list` shows how many remain. Volumes nested in it are preserved and become
+    detached.
     """
     in_session(Target(source), lambda session: volumes.remove(session, name, force=force))
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
@@ -219,7 +254,7 @@ def remove(source: str, name: str, force: bool) -> None:
 
 def _place(path: str | None, nowhere: bool) -> str | None:
     if nowhere == (path is not None):
-        raise Failure(Exit.USAGE, "give either a PATH in the file system or --nowhere")
+        raise Failure(Exit.USAGE, "give either a PATH in the file system or --detached")
     return path
 
 

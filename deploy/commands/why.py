@@ -1,4 +1,4 @@
-"""``tidefs why``: what a mount has cached about a file, and why it may use it."""
+"""``tidefs why``: show what a mount has cached about a file, and why the cache is valid."""
 
 import json
 from typing import Any
@@ -12,15 +12,18 @@ from ..console import count
 
 @click.command()
 @click.argument("path", metavar="PATH")
-@click.option("--json", "as_json", is_flag=True, help="Print it as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def why(path: str, as_json: bool) -> None:
-    """Show what a mount has cached about PATH, why it may use that, and when it asks again."""
+    """Show what a mount has cached about a file, and why and how long the cache is valid.
+
+    PATH is a file or directory in a mount.
+    """
     found = read_json(path, WHY)
     click.echo(json.dumps(found, indent=2) if as_json else "\n".join(lines(path, found)))
 
 
 def lines(path: str, found: dict[str, Any]) -> list[str]:
-    """The answer as text."""
+    """Format the mount's report as text."""
     own = f" ({found['mode_set']} is set for it)" if found.get("mode_set") else ""
     return [
         f"{path}: inode {found['inode']}, mode {found['mode']}{own}",
@@ -33,14 +36,14 @@ def lines(path: str, found: dict[str, Any]) -> list[str]:
 
 
 def _without_servers(path: str, values: dict[str, Any] | None) -> list[str]:
-    """Whether it can be used without servers, in a mode that works so."""
+    """Describe whether the file is available offline, if the mode supports offline work."""
     if values is None:
         return []
     if values["usable"]:
-        return ["  offline     it can be used without servers"]
+        return ["  offline     available"]
     return [
-        f"  offline     it cannot be used without servers: this machine lacks {values['missing']};",
-        f"              `tidefs hoard add {path}` brings it and keeps it here",
+        f"  offline     not available: this machine lacks {values['missing']};",
+        f"              `tidefs hoard add {path}` caches it for offline use",
     ]
 
 
@@ -48,10 +51,10 @@ def _attributes(values: dict[str, Any]) -> str:
     versions = f"change {values['change']}, data version {values['data_version']}"
     seen = f"seen {_seconds(values['seen_ms_ago'])} ago"
     if not values["trusted"]:
-        return f"not believed: asked again when needed ({seen}; {versions})"
+        return f"not valid: revalidated on the next use ({seen}; {versions})"
     alone = ", exclusively" if values["exclusive"] else ""
     return (
-        f"believed {values['ground']}{alone}: for {_seconds(values['for_ms'])} more without news"
+        f"valid {values['ground']}{alone}: for {_seconds(values['for_ms'])} more without contact"
         f" ({seen}; {versions})"
     )
 
