@@ -1,1 +1,1 @@
-"""How TideFS is run: the ``tidefs`` command, clusters in a directory, and administration."""
+"""Deployment: the ``tidefs`` command, local clusters, and administration."""

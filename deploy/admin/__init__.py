@@ -1,1 +1,1 @@
-"""Questions to a running cluster, and changes of it, for the commands."""
+"""The queries and changes that administrative commands apply to a running cluster."""

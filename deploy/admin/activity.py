@@ -1,4 +1,4 @@
-"""The load of clients and volumes in successive intervals, from the leader's running sums."""
+"""Computes the load of clients and volumes per interval from the leader's cumulative counters."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
@@ -72,7 +72,7 @@ def _mean_latency_ms(load: Load) -> float | None:
 
 
 class ActivityWatch:
-    """``ask`` sends ``GetActivity`` to the current leader."""
+    """Measures successive intervals. ``ask`` sends ``GetActivity`` to the current leader."""
 
     def __init__(self, ask: Callable[[], Awaitable[Activity]]) -> None:
         self._ask = ask

@@ -18,7 +18,7 @@ from .target import Target
 
 POLL_S = 0.25
 QUIET_S = 3.0
-"""Running machines report within this time. Those that take longer are named."""
+"""Running machines report within this time. Slower machines are named in the output."""
 LAST_REPORTS_S = 15.0
 """How long running machines get to report that they have dropped the old authority."""
 
@@ -31,12 +31,12 @@ _STEPS = {
 
 
 def describe(holder: Holder) -> str:
-    """The name of an identity in a sentence."""
+    """Format an identity for a message."""
     return f"{on_one_line(holder.machine)} ({holder.role} {holder.number:016x})"
 
 
 def explained(error: TideError) -> Failure:
-    """A refusal with its remedy."""
+    """Convert a refusal to a Failure that includes the remedy."""
     if error.code is Code.UNKNOWN_METHOD:
         return Failure(Exit.LACKING, "this needs release 0.3 on all metaservers: upgrade them")
     if error.code is Code.WRONG_ROLE:
@@ -45,7 +45,8 @@ def explained(error: TideError) -> Failure:
 
 
 def survey(target: Target, *, force: bool) -> Replacement:
-    """What a replacement would renew, as soon as all keys are known; or its progress."""
+    """Return the identities that a replacement would renew, once all their keys are known; or the
+    progress of a running replacement."""
 
     async def work(session: Session, owner: bytes) -> Replacement:
         waiting = _Waiting(
@@ -63,7 +64,7 @@ def survey(target: Target, *, force: bool) -> Replacement:
 
 
 def finish(target: Target, before: Replacement, approved: bytes, *, force: bool) -> Replacement:
-    """Begin the approved replacement, or continue the one in progress; the state at its end."""
+    """Start the approved replacement or continue the running one, and return its final state."""
 
     async def work(session: Session, owner: bytes) -> Replacement:
         await session.ask(ReplaceAuthority(approved, owner, force))
@@ -95,7 +96,7 @@ def _remedy(*, force: bool) -> str:
 
 
 class _Waiting:
-    """Names each identity that delays a step, once."""
+    """Reports each identity that delays a step, once per identity."""
 
     def __init__(self, remedy: str) -> None:
         self._remedy = remedy
@@ -114,7 +115,8 @@ class _Waiting:
 
 
 def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]]) -> Replacement:
-    """Run ``work`` with the key id of this command if it is an owner, and renew its identity."""
+    """Run ``work`` while renewing this command's identity. ``work`` receives the key id of the
+    command if the command is an owner of the cluster."""
 
     async def renewing(session: Session) -> Replacement:
         owner = _owner_key(target)
@@ -124,7 +126,7 @@ def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]
             try:
                 outcome = await work(session, owner)
             except TideError as error:
-                outcome = error  # raised outside of the nursery, it is not in an exception group
+                outcome = error  # re-raised outside the nursery, to avoid an exception group
             nursery.cancel_scope.cancel()
         if isinstance(outcome, TideError):
             raise explained(outcome)

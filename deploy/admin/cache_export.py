@@ -23,12 +23,12 @@ from .export_directory import ExportDirectory, copy_sparse, write_all
 
 FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
 READINGS_MAX = 5
-"""A running mount renames its files, so the cache is read again for those that have vanished."""
+"""A running mount renames its files, so the cache is rescanned for files that have vanished."""
 NS_PER_S = 10**9
 
 
 class Export:
-    """One export. ``problems``: what is missing from it, and why."""
+    """One export of a cache. ``problems``: the items that could not be exported, with reasons."""
 
     def __init__(self, directory: Path, destination: Path, report: Callable[[str], None]) -> None:
         """``report`` is called before each file."""
@@ -47,10 +47,12 @@ class Export:
             **(roots if len(roots) > 1 else dict.fromkeys(roots, ())),
             ROOT: (),
         }
-        """The directories that were mounted; with the name of the volume if there are several."""
+        """The destination prefix of each mounted root: the volume name if there are several, else
+        empty."""
 
     def run(self) -> None:
-        """Export everything that can be read. OSError if not even the list can be written."""
+        """Export everything that is readable. OSError only if the list of changes cannot be
+        written."""
         changes = [self._described(one) for one in self._contents.journal.changes]
         conflicts = [
             f"{one.kind} {one.path}: {one.detail}" for one in self._contents.journal.conflicts
@@ -95,7 +97,7 @@ class Export:
         ]
 
     def _copy(self, files: Iterable[UnsentFile]) -> set[int]:
-        """Copy files; the inodes of those that have vanished."""
+        """Copy files, and return the inodes of the files that have vanished."""
         vanished = set()
         for file in files:
             names = self._names_of(file)
@@ -112,7 +114,7 @@ class Export:
         return vanished
 
     def _copy_one(self, file: UnsentFile, names: list[bytes]) -> bool:
-        """False: the source does not exist."""
+        """Copy one file. Returns False if the source does not exist."""
         known = self._contents.journal.tree.inode(file.inode) if file.inode else None
         conflict = self._conflict_of(file)
         redo = None if conflict is None else conflict.redo
@@ -144,13 +146,13 @@ class Export:
         return True
 
     def _names_of(self, file: UnsentFile) -> list[bytes]:
-        """Where a file goes in the destination."""
+        """Return the path components of a file in the destination."""
         if file.origin is not Origin.ASIDE:
             return self._names(file.inode)
         own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{ASIDE}/"))]
         conflict, tree = self._conflict_of(file), self._contents.journal.tree
         if not file.inode or conflict is None or conflict.path == "/":
-            return own_name  # the inode number may be one of another cluster
+            return own_name  # the inode number may belong to another cluster
         names = self._names(file.inode)
         if conflict.place is not None and not tree.names_of(file.inode):
             directory = self._numbers.here(conflict.place.directory)
@@ -160,12 +162,12 @@ class Export:
         return names
 
     def _conflict_of(self, file: UnsentFile) -> Conflict | None:
-        """The conflict whose bytes a file has."""
+        """Return the conflict whose local version is stored in a quarantined file."""
         conflicts = self._contents.journal.conflicts if file.origin is Origin.ASIDE else []
         return next((one for one in conflicts if one.ours == file.source), None)
 
     def _names(self, inode: int) -> list[bytes]:
-        """The path of an inode, with the exact bytes of its names."""
+        """Return the path components of an inode, as exact bytes."""
         names: list[bytes] = []
         while inode not in self._tops:
             place = self._contents.journal.tree.place(inode)
@@ -176,7 +178,7 @@ class Export:
         return [FILES, *self._tops[inode], *reversed(names)]
 
     def _described(self, change: LoggedChange) -> str:
-        """A line with all that it takes to repeat a change by hand."""
+        """Describe a logged change in enough detail to repeat it manually."""
         request, tree = request_of(change), self._contents.journal.tree
         if len(self._tops) == 2:
             tree.mounted = next(iter(self._tops))

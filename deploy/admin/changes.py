@@ -1,7 +1,7 @@
-"""What was changed below a directory between two snapshots, by path.
+"""Computes the path-level changes below a directory between two snapshots.
 
-The metaservers name the inodes and names that changed. Here paths are made of them, which are
-relative to the directory, and compared: what a path led to before, and what it leads to after.
+The metaservers list the inodes and directory entries that changed. This module converts them to
+paths relative to the directory, and compares the inode at each path in both snapshots.
 """
 
 import os
@@ -21,7 +21,7 @@ from .paths import Directories
 
 
 class What(Enum):
-    """What happened to a path."""
+    """The kind of change to a path."""
 
     MADE = "made"
     CHANGED = "changed"
@@ -30,7 +30,7 @@ class What(Enum):
 
 
 class PathChange(NamedTuple):
-    """One change. After a renaming, ``before`` was the path of ``inode``."""
+    """One change. For a rename, ``before`` is the previous path of ``inode``."""
 
     path: bytes
     what: What
@@ -40,7 +40,7 @@ class PathChange(NamedTuple):
 
 
 class There(NamedTuple):
-    """What a path leads to."""
+    """The inode that a path resolves to."""
 
     inode: int
     is_directory: bool
@@ -50,14 +50,14 @@ Tree = dict[bytes, There]
 
 
 class _Past:
-    """Asks about a snapshot, with the numbers that inodes have outside of it."""
+    """Reads directories in a snapshot, using the inode numbers of the live tree."""
 
     def __init__(self, leader_client: RequestSender, snapshot: int) -> None:
         self._leader_client = leader_client
         self._snapshot = snapshot
 
     async def below(self, path: bytes, directory: int, skipped: Container[int] = ()) -> Tree:
-        """Everything in a directory by path, without the contents of ``skipped`` directories."""
+        """Return all entries below a directory by path, without descending into ``skipped``."""
         found: Tree = {}
         rest = [(path, inode_in(self._snapshot, directory))]
         while rest:
@@ -80,7 +80,8 @@ class _Past:
 async def find_changes(
     leader_client: RequestSender, directory: int, since: int, until: int
 ) -> list[PathChange]:
-    """All changes below a directory, by path. Snapshots are named by their numbers."""
+    """Return all changes below a directory, sorted by path. ``since`` and ``until`` are snapshot
+    numbers."""
     names, inodes = await _collect(leader_client, since, until)
     present = _Past(leader_client, until)
     old, new = (Directories(leader_client, directory, one) for one in (since, until))
@@ -96,7 +97,7 @@ async def find_changes(
     known = {there.inode for there in before.values()}
     listed: Tree = {}
     for path, there in sorted(after.items()):
-        # A new directory may have come from outside, with names that have not changed.
+        # A new directory may have been moved in from outside, with unchanged entries.
         if there.is_directory and there.inode not in known and path not in listed:
             listed |= await present.below(path, there.inode, skipped=known)
     after |= listed
@@ -105,14 +106,14 @@ async def find_changes(
         made = {one.path for one in found if one.what in (What.MADE, What.CHANGED)}
         for paths in (await new.names_of(inodes)).values():
             found += [PathChange(path, What.CHANGED) for path in paths if path not in made]
-    for snapshot in (since, until):  # what is in a removed one looks as if it had not been there
+    for snapshot in (since, until):  # fail if one was removed: its files would appear absent
         await leader_client.ask(GetAttributes(inode_in(snapshot, directory)))
     return sorted(found, key=lambda one: (one.path, one.what.value))
 
 
 def compared(before: Tree, after: Tree) -> list[PathChange]:
-    """What happened to paths that do not lead to what they led to. Of a directory that was removed
-    with all that was in it, only the directory is told."""
+    """Classify the paths whose inodes differ between two trees. For a removed subtree, only its top
+    directory is reported."""
     gone = {there.inode: path for path, there in before.items() if path not in after}
     found: list[PathChange] = []
     for path, there in after.items():
@@ -131,8 +132,8 @@ def compared(before: Tree, after: Tree) -> list[PathChange]:
 
 
 async def to_copy(leader_client: RequestSender, until: int, found: list[PathChange]) -> list[bytes]:
-    """Every path that a copy from before the changes lacks, or has otherwise: also what is below
-    directories that were renamed, or took the place of others. ``found``: parents first."""
+    """Return every path that an incremental backup must copy, including the contents of directories
+    that were renamed or that replaced others. ``found`` must list parents first."""
     present, paths = _Past(leader_client, until), set()
     listed: set[bytes] = set()
     for one in found:

@@ -1,9 +1,9 @@
-"""Adding, emptying and removing chunkservers while the cluster is in use.
+"""Adds, drains and removes chunkservers while the cluster is in use.
 
-The leader checks everything before anything is begun, and the cluster remembers which chunkservers
-are to be emptied. So a command that was interrupted can be repeated.
+The leader validates each operation before it starts, and the cluster records which chunkservers are
+draining, so an interrupted command can be repeated.
 
-Each function returns sentences about what was done.
+Each operation returns the messages that describe its result.
 """
 
 import math
@@ -35,7 +35,7 @@ from .target import Target
 
 SAY_EVERY_MS = 5_000
 NOTICED_MS = 20_000
-"""By then the leader has noticed that a server has started or stopped."""
+"""The time within which the leader detects that a server has started or stopped."""
 
 
 def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) -> list[str]:
@@ -57,19 +57,19 @@ def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) ->
 
 
 def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
-    """Failure(USAGE) when all servers would have the label that keeps copies apart."""
+    """Failure(USAGE) if all chunkservers would be in the same failure domain."""
     key = now.domain_label
     value = value_of(labels, key)
     if value and {value_of(one.labels, key) for one in now.servers if one.state != DOWN} == {value}:
         raise Failure(
             Exit.USAGE,
             f"all chunkservers would have {key}={value}: a label that all share separates no"
-            " copies. Leave it out, or give the others another one first",
+            " replicas. Omit the label, or first give the other chunkservers a different value",
         )
 
 
 def drain(target: Target, words: Sequence[str]) -> list[str]:
-    """Move everything away from chunkservers, and wait until they are empty."""
+    """Move all replicas off chunkservers, and wait until the chunkservers are empty."""
     servers = find(target, words)
     names = ", ".join(name_of(target, one) for one in servers)
     ask(target, DrainChunkservers(servers))
@@ -79,11 +79,14 @@ def drain(target: Target, words: Sequence[str]) -> list[str]:
     except KeyboardInterrupt:
         raise Failure(
             Exit.INTERRUPTED,
-            f"interrupted: the cluster goes on emptying {names}. Repeat the command to wait for it;"
-            " --undo ends it",
+            f"interrupted: the cluster continues to drain {names}. Repeat the command to wait for"
+            " it; --undo ends it",
         ) from None
     if progress.down:
-        return [f"{one} is down: what it had is copied from others" for one in progress.down]
+        return [
+            f"{one} is down: its chunks are re-replicated from other chunkservers"
+            for one in progress.down
+        ]
     if remote := _remote(target, servers):
         return [
             f"{name_of(target, one)}: empty; {_how_to_remove(target, one, one in remote)}"
@@ -96,7 +99,7 @@ def drain(target: Target, words: Sequence[str]) -> list[str]:
 
 
 def _remote(target: Target, servers: Sequence[int]) -> list[int]:
-    """Those of the servers that a command with this SOURCE cannot stop."""
+    """Return the servers that are outside the cluster directory, which this command cannot stop."""
     local = [] if target.cluster is None else [one.server for one in target.cluster.file.members]
     return [one for one in servers if one not in local]
 
@@ -118,19 +121,19 @@ class _Progress:
 
     def __init__(self, target: Target, servers: Sequence[int]) -> None:
         self.down: list[str] = []
-        """Servers that cannot be waited for."""
+        """The servers that are down, whose drain cannot be awaited."""
         self._target = target
         self._servers = servers
         self._said, self._said_ns = "", now_ns()
 
     def look(self, now: Chunkservers) -> bool:
-        """Print the progress from time to time; whether it is over."""
+        """Print the progress periodically. Returns whether the drain is complete."""
         here = [one for one in now.servers if one.server in self._servers]
         left = [one for one in here if one.state != DOWN and (one.state != UP or one.chunks)]
         self.down = [name_of(self._target, one.server) for one in here if one.state == DOWN]
         words = "; ".join(self._words(one) for one in left)
         if now.obstacle:
-            words += f". That cannot end: {now.obstacle}"
+            words += f". The drain cannot finish: {now.obstacle}"
         is_time = not self._said or elapsed_ms(self._said_ns) >= SAY_EVERY_MS
         if left and words != self._said and is_time:
             say(words)
@@ -142,14 +145,14 @@ class _Progress:
 
 
 def undo_drain(target: Target, words: Sequence[str]) -> list[str]:
-    """Use chunkservers again that were to be emptied."""
+    """Cancel the drain of chunkservers."""
     servers = find(target, words)
     ask(target, DrainChunkservers(servers, undo=True))
     return [f"{name_of(target, one)} is used again" for one in servers]
 
 
 def remove(target: Target, words: Sequence[str]) -> list[str]:
-    """Stop chunkservers that are empty or gone for good, and forget them."""
+    """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
     servers = find(target, words)
     names = [name_of(target, one) for one in servers]
     ask(target, ForgetChunkservers(servers, check_only=True))
@@ -168,13 +171,13 @@ def remove(target: Target, words: Sequence[str]) -> list[str]:
         ask(target, ForgetChunkservers(servers))
         kept = chunkserver_slots.remove_chunkservers(cluster, servers)
     return [
-        f"{name} is forgotten" + (f"; its folder is kept as {path}" if path else "")
+        f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
         for name, path in ((name, kept.get(name)) for name in names)
     ]
 
 
 def _wait_noticed(target: Target, servers: Sequence[int], *, up: bool) -> None:
-    """Wait until the leader has noticed that servers have started, or stopped."""
+    """Wait until the leader has detected that servers have started (``up``) or stopped."""
 
     def is_noticed(now: Chunkservers) -> bool:
         there = {one.server for one in now.servers if one.state != DOWN}

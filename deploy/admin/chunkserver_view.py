@@ -1,4 +1,4 @@
-"""The chunkservers as the leader sees them, by their names in the directory of a cluster."""
+"""Queries the leader about chunkservers, and resolves their names."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
@@ -21,13 +21,13 @@ R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 
 ANSWER_TIMEOUT_MS = 60_000
-"""Whether a server has the last copy of something may take the leader some time to find out."""
+"""The leader may need this long to determine whether a server holds the last replica of a chunk."""
 POLL_MS = 500
 
 
 class ChunkserverReport(msgspec.Struct):
-    """One chunkserver, as ``list --json`` prints it. ``state``: up, down, reporting (which chunks
-    it has), draining or empty."""
+    """One chunkserver, as ``list --json`` prints it. ``state``: up, down, reporting (sending its
+    chunk list), draining or empty."""
 
     name: str
     id: str
@@ -39,12 +39,12 @@ class ChunkserverReport(msgspec.Struct):
     chunks: int
 
     def as_builtins(self) -> Any:
-        """For JSON."""
+        """Convert to JSON-compatible values."""
         return msgspec.to_builtins(self)
 
 
 def ask(target: Target, request: Request[R]) -> R:
-    """The answer of the leader. TideError: it refuses, and says why."""
+    """Send a request to the leader and return the reply. TideError if the leader refuses."""
 
     async def work(client: RpcClient) -> R:
         return await _ask(target, client, request)
@@ -53,7 +53,7 @@ def ask(target: Target, request: Request[R]) -> R:
 
 
 def watch(target: Target, is_over: Callable[[Chunkservers], bool], timeout_ms: float) -> None:
-    """Look at all chunkservers until ``is_over`` says so, or the time is."""
+    """Poll the list of chunkservers until ``is_over`` returns True or the timeout expires."""
 
     async def work(client: RpcClient) -> None:
         with trio.move_on_after(timeout_ms / 1000):
@@ -76,14 +76,14 @@ def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     except TideError as error:
         if error.code is Code.UNKNOWN_METHOD:
             raise Failure(
-                Exit.WRONG, "the metaservers run an earlier release: replace it first"
+                Exit.WRONG, "the metaservers run an earlier release: upgrade them first"
             ) from None
         error.detail = target.with_names(error.detail)
         raise
 
 
 def reports(target: Target) -> list[ChunkserverReport]:
-    """All chunkservers, those in the directory first."""
+    """Report all chunkservers, beginning with those in the cluster directory."""
     target.learn_servers(ask(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found = [
@@ -123,14 +123,14 @@ def name_of(target: Target, server: int) -> str:
 
 
 def find(target: Target, words: Sequence[str]) -> list[int]:
-    """The ids of chunkservers by name, host, id, or the beginning of an id. Failure(USAGE): none or
-    more than one has it."""
+    """Resolve names, hosts, ids or id prefixes to chunkserver ids. Failure(USAGE) if one is unknown
+    or ambiguous."""
     listed = [one.server for one in ask(target, ListChunkservers()).servers]
     target.learn_servers(ask(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found: list[int] = []
     for word in words:
-        server = names.find(word, listed, "is no chunkserver of this cluster")
+        server = names.find(word, listed, "is not a chunkserver of this cluster")
         if server in found:
             raise Failure(Exit.USAGE, f"{names.name_of(server)} is named twice")
         found.append(server)

@@ -23,9 +23,10 @@ async def list_sessions(leader: LeaderClient) -> list[ClientSession]:
 
 
 def sessions_named(sessions: Sequence[ClientSession], word: str) -> list[ClientSession]:
-    """The session with this id, or all of this access name, address or host. Failure(WRONG): none.
+    """Return the session with this id, or all sessions of this access name, address or host.
+    Failure(WRONG) if none matches.
 
-    A client chooses its host name itself. So the other forms take precedence.
+    A client reports its own host name, so the other forms take precedence.
     """
     if word.isascii() and word.isdigit():
         found = [one for one in sessions if str(one.session) == word]
@@ -51,7 +52,7 @@ def _address_forms(address: str) -> set[str]:
 async def evict_sessions(
     leader: LeaderClient, sessions: Sequence[int], say: Callable[[str], None]
 ) -> None:
-    """Return when the sessions have ended. A new leader is asked again."""
+    """Evict sessions and wait until they have ended. The request is repeated to a new leader."""
     began, said = trio.current_time(), False
     while True:
         left = [one for one in await list_sessions(leader) if one.session in sessions]
@@ -63,5 +64,8 @@ async def evict_sessions(
         if not said and trio.current_time() - began > SAY_AFTER_MS / 1000:
             said = True
             left_s = -(-max(one.lease_left_ms for one in left) // 1000)
-            say(f"the client has not confirmed; waiting up to {left_s} s for its lease to end ...")
+            say(
+                f"the client has not confirmed; waiting up to {left_s} s for its session lease to"
+                " end ..."
+            )
         await trio.sleep(POLL_MS / 1000)

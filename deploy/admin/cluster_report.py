@@ -1,4 +1,4 @@
-"""The report of ``tidefs status``: what the leader says, and what runs on this machine."""
+"""Builds the report of ``tidefs status`` from the leader's status and the local processes."""
 
 from collections.abc import Callable
 from typing import Any
@@ -24,8 +24,8 @@ from .target import with_names
 
 
 class ServerReport(msgspec.Struct):
-    """One server. ``pid`` 0: it does not run. ``state``: the role of a metaserver in the group
-    (leader, follower, learner, ...), or up, down, unreachable."""
+    """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
+    group (leader, follower, learner, ...), or up, down, unreachable."""
 
     role: str
     id: str
@@ -40,9 +40,9 @@ class ServerReport(msgspec.Struct):
 
 
 class MountReport(msgspec.Struct):
-    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before it is chosen, or when
-    another user owns the mount. ``connection``: of a mount of this user that can work without
-    servers."""
+    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
+    or if another user owns the mount. ``connection`` is set only for this user's mounts that can
+    work offline."""
 
     mount_point: str
     pid: int
@@ -51,10 +51,12 @@ class MountReport(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """The report, as ``status --json`` prints it. ``problems`` are sentences; the cluster is
-    healthy when there are none. ``notes`` are sentences that need no action. ``stored_bytes`` is
-    the space in files, without that in snapshots and in the trash. Each of the ``alerts`` is also a
-    sentence in ``problems`` or, if it is a notice, in ``notes``."""
+    """The report, as ``status --json`` prints it.
+
+    The cluster is healthy if ``problems`` is empty; ``notes`` need no action. Each of the
+    ``alerts`` also appears as a sentence in ``problems`` or, if it is a notice, in ``notes``.
+    ``stored_bytes`` counts live files only, not snapshots or the trash.
+    """
 
     source: str
     cluster: str
@@ -79,13 +81,13 @@ class Report(msgspec.Struct):
     """The ids of the servers in maintenance."""
 
     def add(self, alert: Alert) -> None:
-        """Add a finding."""
+        """Add an alert, and its sentence to the problems or notes."""
         self.alerts.append(alert)
         (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
         self.healthy = not self.problems
 
     def rename(self, with_names: Callable[[str], str]) -> None:
-        """Replace the ids of servers in all findings, so that alerts and sentences stay equal."""
+        """Replace server ids by names in all alerts and sentences, so that both stay consistent."""
         self.problems = [with_names(problem) for problem in self.problems]
         self.notes = [with_names(note) for note in self.notes]
         self.alerts = [
@@ -94,7 +96,7 @@ class Report(msgspec.Struct):
         ]
 
     def as_builtins(self) -> Any:
-        """For JSON."""
+        """Convert to JSON-compatible values."""
         built = msgspec.to_builtins(self)
         for mount, told in zip(self.mounts, built["mounts"], strict=True):
             told["connection"] = mount.connection and msgspec.structs.asdict(mount.connection)
@@ -103,7 +105,8 @@ class Report(msgspec.Struct):
 
 
 def report_of(source: str, status: Status | None, unreachable: str, remedy: str = "") -> Report:
-    """The report from the status of the leader; without one, ``unreachable`` is the reason."""
+    """Build the report from the leader's status. If ``status`` is None, ``unreachable`` is the
+    reason."""
     report = Report(
         source=source,
         cluster="",
@@ -150,7 +153,8 @@ def report_of(source: str, status: Status | None, unreachable: str, remedy: str 
 
 
 def report_without_leader(source: str, why: str, view: GroupView) -> Report:
-    """The report when no leader has answered, with the metaservers that have."""
+    """Build the report for a cluster without a reachable leader, listing the members that
+    answered."""
     if not view.up():
         why = f"no metaserver answers: {why}"
         remedy = "check the address, and start a majority of the metaservers"
@@ -188,7 +192,7 @@ def _of_server(server: ServerStatus) -> ServerReport:
 
 
 def _add_seen(report: Report, view: GroupView) -> None:
-    """Add the metaservers that answer although none leads."""
+    """Add the metaservers that answer although there is no leader."""
     for one in view.members:
         if one.status is not None:
             report.servers.append(
@@ -208,7 +212,7 @@ def _add_seen(report: Report, view: GroupView) -> None:
 
 
 def add_full_disks(report: Report, view: GroupView) -> None:
-    """Add the followers whose disk is full. The leader reports its own."""
+    """Add an alert for each follower whose disk is full. The leader reports its own disk."""
     for one in view.members:
         if one.status is not None and one.status.role != LEADER:
             for sentence in full_disk(f"{METASERVER} {one.id}", one.status):
@@ -222,7 +226,8 @@ def add_local(
     users: list[MountRef],
     view: GroupView,
 ) -> None:
-    """Add members that only the directory knows, and the reasons why members do not work."""
+    """Add the servers and mounts of the cluster directory, and alerts for servers that do not
+    work."""
     report.cluster = cluster.file.cluster
     report.replicas = report.replicas or cluster.file.replicas
     report.mounts = [_mount_report(ref) for ref in users]
@@ -269,7 +274,7 @@ def _mount_report(ref: MountRef) -> MountReport:
 
 
 def add_mounts(report: Report, addresses: list[str]) -> None:
-    """Add the mounts of a cluster that was mounted by these addresses."""
+    """Add the local mounts whose SOURCE contains one of these addresses."""
     for mount in mountinfo.mounts():
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
         if mount.ours and set(name.split(",")).intersection(addresses):
@@ -280,7 +285,8 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
 
 
 def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
-    """The next command for a metaserver of the directory that is not in the leader's group."""
+    """Return an alert, with the command to run, for a local metaserver that is not a member of the
+    leader's group."""
     group, seen = view.configuration, view.find(member.server)
     if member.role != METASERVER or view.leader is None or group is None:
         return None
@@ -306,7 +312,8 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
 
 
 def _judge(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:
-    """Set the state from both sources, and add the problems."""
+    """Set the state of a server from the leader's view and the local process, and add its
+    alerts."""
     severity = NOTICE if server.id in report.in_maintenance else WARNING
     if not server.pid:
         server.state = "down"
@@ -323,7 +330,7 @@ def _judge(report: Report, cluster: Cluster, member: Member, server: ServerRepor
     elif server.state == "down":
         server.state = "unreachable"
     if server.state == "unreachable" and report.reachable:
-        cause = f"{server.name} runs (pid {server.pid}), but the leader does not hear from it"
+        cause = f"{server.name} runs (pid {server.pid}), but the leader has no contact with it"
         remedy = f"see {cluster.directory_of(server.name)}/log"
         report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
     if member.joining:

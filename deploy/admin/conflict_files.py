@@ -1,6 +1,6 @@
-"""The file operations that resolve a conflict. Each applies only to the version that was inspected.
+"""The file operations that resolve a conflict. Each applies only to the inspected version.
 
-The mount applies guarded changes without the kernel, so this module checks the permissions.
+The mount applies guarded changes without involving the kernel, so this module checks permissions.
 """
 
 import errno
@@ -36,13 +36,13 @@ from .mount_client import MountClient, with_mount
 R = TypeVar("R", bound=Message)
 
 TIMEOUT_MS = 24 * 3_600_000
-"""A request may upload a large file over a slow link. The mount ends it if the link is lost."""
+"""A request may upload a large file over a slow link. The mount fails it if the link is lost."""
 _FLOCK = struct.Struct("hhqqi4x")
 """``struct flock`` on 64-bit Linux (fcntl(2))."""
 
 
 class ConflictFiles:
-    """The operations on one mount. They raise OSError and TideError."""
+    """Conflict operations on one mount. All methods may raise OSError and TideError."""
 
     def __init__(self, mount_point: str) -> None:
         self.mount_point = mount_point
@@ -69,11 +69,11 @@ class ConflictFiles:
         return self.ask(InspectConflict(number))
 
     def path(self, name: Located) -> Path:
-        """The path of a name for system calls."""
+        """Return the absolute path of a located entry, for system calls."""
         return Path(self.mount_point + os.fsdecode(name.path))
 
     def change_names(self, changes: Sequence[NameChange]) -> None:
-        """Rename and remove, in this order."""
+        """Apply renames and removals in the given order."""
         if not changes:
             return
         for name in (one for change in changes for one in (change.source, change.target) if one):
@@ -99,8 +99,8 @@ class ConflictFiles:
             raise OSError(errno.EPERM, os.strerror(errno.EPERM), str(path))
 
     def create(self, number: int, name: Located, change: RefusedChange | None) -> None:
-        """Create the inode of a refused change, without bytes. None: a file of which nothing is
-        recorded."""
+        """Create the inode of a refused change, without data. If ``change`` is None, create a
+        regular file with default attributes."""
         self._check_may_change(name)
         if change is not None and self.ask(CreateRefused(number, name)).is_applied:
             return
@@ -129,15 +129,17 @@ class ConflictFiles:
         mtime_ns: int | None = None,
         is_new: bool = False,
     ) -> None:
-        """Give a file the bytes of another one, atomically and under all of its names. ``is_new``:
-        the caller has created the file, which permits writing whatever its mode is."""
+        """Atomically replace the contents of ``file``, under all its hard links, by those of
+        ``source``. ``is_new``: the caller created the file, and so may write regardless of its
+        mode."""
         if not is_new:
             _check_access(self.path(file), os.W_OK)
         with _in_cache(source, Path(cache, ASIDE)) as name:
             self.ask(ReplaceContent(file, f"{ASIDE}/{name}", mtime_ns))
 
     def sync_parent(self, name: Located) -> None:
-        """Make the changes in a directory durable, and raise the error of a refused one."""
+        """Sync the parent directory of an entry, which raises the error of any refused change in
+        it."""
         directory = os.open(self.path(name).parent, os.O_RDONLY | os.O_DIRECTORY)
         try:
             os.fsync(directory)
@@ -176,7 +178,8 @@ def _check_access(path: Path, mode: int) -> None:
 
 @contextmanager
 def _in_cache(source: Path, directory: Path) -> Iterator[str]:
-    """The name of a file in ``directory`` that has the bytes of ``source``."""
+    """Yield the name of a file in ``directory`` with the contents of ``source``, copying it if
+    needed."""
     if source.parent == directory:
         yield source.name
         return

@@ -1,4 +1,4 @@
-"""The unresolved conflicts of a mount."""
+"""Fetches and formats the unresolved conflicts of a mount."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -11,7 +11,7 @@ NS_PER_S = 10**9
 
 
 async def conflicts_after(mount: MountClient, number: int) -> list[ConflictEntry]:
-    """Those with higher numbers, the oldest first."""
+    """Return the conflicts with numbers above ``number``, oldest first."""
     found: list[ConflictEntry] = []
     while True:
         part = await mount.ask(ListConflicts(found[-1].number if found else number))
@@ -21,7 +21,7 @@ async def conflicts_after(mount: MountClient, number: int) -> list[ConflictEntry
 
 
 def conflict_lines(conflicts: Sequence[ConflictEntry]) -> list[str]:
-    """They as a table."""
+    """Format conflicts as a table."""
     heading = ["NUMBER", "KIND", "PATH", "VERSION OF THIS MACHINE", "REASON"]
     rows = [
         [str(one.number), one.kind, one.path, one.ours or one.file or "-", one.detail]
@@ -31,6 +31,6 @@ def conflict_lines(conflicts: Sequence[ConflictEntry]) -> list[str]:
 
 
 def changed_at(conflict: ConflictEntry) -> str:
-    """When this machine made the change, by its clock."""
+    """Format the time of the local change, according to this machine's clock."""
     when = datetime.fromtimestamp(conflict.time_ns // NS_PER_S).astimezone()
     return when.isoformat(sep=" ", timespec="seconds")

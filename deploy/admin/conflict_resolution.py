@@ -1,4 +1,5 @@
-"""What ``ours``, ``theirs``, ``both`` and ``--with`` do to the versions of one conflict."""
+"""Resolves one conflict: keeps the local version (ours), the remote one (theirs), both, or a
+merge."""
 
 import os
 import shlex
@@ -35,7 +36,8 @@ def shown(path: object) -> str:
 
 
 class Resolution:
-    """One conflict. ``force``: accept versions that have changed since the conflict."""
+    """The resolution of one conflict. ``force``: accept versions that have changed since the
+    conflict."""
 
     def __init__(self, files: ConflictFiles, entry: ConflictEntry, *, force: bool = False) -> None:
         self._files = files
@@ -52,8 +54,8 @@ class Resolution:
         return self._files.path(self._state.name)
 
     def resolve(self, way: str, program: str | None) -> str:
-        """Apply one of the three ways, or a merge command, and take the conflict off the list.
-        Returns what was done, in words."""
+        """Apply ``ours``, ``theirs``, ``both`` or a merge command, and mark the conflict as
+        resolved. Returns a message that describes the result."""
         ways = {OURS: self._keep_ours, THEIRS: self._keep_theirs, BOTH: self._keep_both}
         try:
             done = ways[way]() if program is None else self._merge(program)
@@ -79,7 +81,7 @@ class Resolution:
         command = "diff" if self._has_two_files() else "show"
         look = f"tidefs conflicts {command} {self._files.mount_point} {self._entry.number}"
         raise self._stays(
-            f"{'; '.join(state.changes)}. Look at the current versions ({look})",
+            f"{'; '.join(state.changes)}. Check the current versions ({look})",
             f"the same command and --force, or {BOTH}",
         )
 
@@ -95,7 +97,8 @@ class Resolution:
             raise self._stays(f"{parent} does not exist. Resolve its conflict, or create it")
 
     def _check_idle(self, copy: Located) -> None:
-        """A program that uses a set would go on with files of both sides."""
+        """Fail if a file set is locked: its program would continue with a mix of local and remote
+        files."""
         for main in (self._state.name, copy) if self._state.companions else ():
             if self._files.is_locked(main):
                 raise self._stays(f"{self._files.path(main)} is locked. Close its program")
@@ -104,7 +107,7 @@ class Resolution:
         if self._entry.kind != Why.REFUSED:
             return f"; {kept} stays in the cache directory until you delete it"
         kept.unlink(missing_ok=True)
-        return "" if is_sent else f"; the bytes that were kept in {kept} are deleted"
+        return "" if is_sent else f"; the data that was preserved in {kept} is deleted"
 
     # --- both
 
@@ -121,7 +124,7 @@ class Resolution:
     def _keep_theirs(self) -> str:
         copy = self._state.copy if self._entry.ours else None
         if copy is None:
-            return "what others have done stays"
+            return "the remote change is kept"
         state = self._state
         if state.has_our_version:
             raise self._stays(f"this machine's version has replaced {self._name}. Keep it", OURS)
@@ -138,7 +141,7 @@ class Resolution:
             shutil.rmtree(self._files.path(copy))
         else:
             self._files.change_names([*changes, *self._removal(copy, BOTH)])
-        return f"{self._name} stays as others have made it"
+        return f"{self._name} keeps the remote version"
 
     def _lost_copy(self) -> Failure:
         return self._stays(
@@ -148,7 +151,8 @@ class Resolution:
         )
 
     def _removal(self, name: Located, then: str) -> list[NameChange]:
-        """Others may use a directory by now, so it must be empty."""
+        """Return the change that removes an entry. A directory must be empty, because other clients
+        may have started to use it."""
         path = self._files.path(name)
         if name.kind == Kind.DIRECTORY and any(path.iterdir()):
             raise self._stays(
@@ -188,11 +192,12 @@ class Resolution:
         return f"{self._name} is this machine's version"
 
     def _take_name(self, copy: Located) -> None:
-        """Their companions go first and ours come last, so no file is ever beside a companion of
-        the other side."""
+        """Move the local version to the conflicting name. Remote companion files are removed first
+        and local ones are moved last, so that no file is ever paired with a companion of the other
+        version."""
         state, files = self._state, self._files
         name, moved = state.name, [one for one in state.companions if one.ours.inode]
-        if state.has_our_version:  # by hand, or by a resolution that was interrupted
+        if state.has_our_version:  # moved manually, or by an interrupted resolution
             if moved:
                 self._check_unchanged()
                 self._check_idle(copy)
@@ -223,7 +228,7 @@ class Resolution:
             files.change_names([*before, NameChange(copy, name), *after])
 
     def _keeps_inode(self, copy: Located) -> bool:
-        """Whether ``ours`` must replace the content of their file, and not the file."""
+        """Whether ``ours`` must replace the contents of the remote file and preserve its inode."""
         if self._state.name.links > 1 or self._entry.kind == Why.REFUSED:
             return True
         if self._entry.kind != Why.UPDATE_UPDATE:
@@ -274,7 +279,8 @@ class Resolution:
         return f"{self._name} is created"
 
     def _write(self, change: RefusedChange | None) -> None:
-        """Send the kept bytes. Without any, the refused file was empty."""
+        """Upload the preserved data of a refused write. If there is none, the refused file was
+        empty."""
         state, files, kept = self._state, self._files, self._kept
         self._check_found(state.name)
         if kept is not None and not kept.is_file():
@@ -314,7 +320,7 @@ class Resolution:
         return name.kind == copy.kind == Kind.FILE and name != copy
 
     def two_links(self) -> tuple[Path, Path] | None:
-        """The paths of ours and theirs, if both are symbolic links."""
+        """Return the paths of the local and remote versions, if both are symbolic links."""
         with suppress(TideError):  # ``two_files`` explains the error
             name, copy = self._state.name, self._state.copy
             if copy is not None and copy != name and name.kind == copy.kind == Kind.SYMLINK:
@@ -322,7 +328,8 @@ class Resolution:
         return None
 
     def two_files(self) -> tuple[Path, Path]:
-        """The paths of ours and theirs; Failure if there are not two files."""
+        """Return the paths of the local and remote versions. Failure unless both are regular
+        files."""
         entry = self._entry
         try:
             copy = self._state.copy
@@ -335,7 +342,8 @@ class Resolution:
         return ours, self._name
 
     def _merge(self, program: str) -> str:
-        """Replace their version by the result of a command, and delete ours."""
+        """Replace the remote version by the result of a merge command, and delete the local
+        version."""
         state, files = self._state, self._files
         if state.companions:
             raise self._stays(
@@ -360,15 +368,15 @@ class Resolution:
         return f"{theirs} is the result of {program}"
 
     def _copy_base(self, path: Path) -> None:
-        """The common ancestor, or an empty file."""
+        """Write the common ancestor to ``path``, or create an empty file if it is unavailable."""
         with suppress(FileNotFoundError):  # the cache has evicted it
             if self._entry.base:
                 shutil.copyfile(self._entry.base, path)
                 return
         path.touch()
         say(
-            f"conflict {self._entry.number}: what both versions were made from was not kept, so"
-            " the base is empty"
+            f"conflict {self._entry.number}: the common ancestor was not preserved, so the base is"
+            " empty"
         )
 
 
@@ -380,7 +388,7 @@ def _explained(error: TideError) -> str:
     if error.code is Code.NOT_CACHED:
         return f"the mount is offline, and needs the servers for {error.detail}. Reconnect"
     if error.code is Code.LAYOUT_CHANGED:
-        return f"{error.detail}. Look at the current versions"
+        return f"{error.detail}. Check the current versions"
     return f"{error}. Remove the cause"
 
 
@@ -396,4 +404,4 @@ def _run(program: str, paths: list[Path]) -> None:
     except OSError as error:
         raise Failure(Exit.LACKING, f"{words[0]}: {error.strerror}") from None
     if code:
-        raise Failure(Exit.WRONG, f"{words[0]} ended with {code}, so nothing is changed")
+        raise Failure(Exit.WRONG, f"{words[0]} exited with code {code}, so nothing is changed")

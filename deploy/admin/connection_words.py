@@ -1,4 +1,4 @@
-"""The connection of a mount that can work without servers, in words."""
+"""Formats the connection status of a mount that can work offline."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def duration(ms: int) -> str:
 
 
 def waiting(status: ConnectionStatus) -> str:
-    """The changes that no server knows: number, bytes, age, and part of the limit."""
+    """Describe the offline log: number of changes, size, share of the limit, and age."""
     if not status.changes:
         return "no changes wait"
     return (
@@ -30,8 +30,8 @@ def waiting(status: ConnectionStatus) -> str:
 
 
 def in_words(status: ConnectionStatus) -> str:
-    """All of it in one sentence."""
-    ordered = ", as ordered" if status.order == status.state else ""
+    """Describe the whole connection status in one sentence."""
+    ordered = ", as requested" if status.order == status.state else ""
     parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", waiting(status)]
     if status.obstacle:
         parts.append(f"changes cannot be sent: {status.obstacle}")
@@ -43,15 +43,16 @@ def in_words(status: ConnectionStatus) -> str:
 
 
 def unresolved(conflicts: int, refused: int) -> str:
-    """The entries in the list of conflicts, of which ``refused`` are not on the servers."""
+    """Describe the unresolved entries. ``conflicts`` is the total, including the ``refused``
+    changes."""
     counts = {"conflict": conflicts - refused, "refused change": refused}
     words = (count(number, noun) for noun, number in counts.items() if number)
     return f"{' and '.join(words)} to resolve"
 
 
 def connection_lines(told: dict[str, Any] | None) -> list[str]:
-    """The same from the JSON of a mount, which may be of a later release. None: the mount cannot
-    work without servers."""
+    """Describe the connection status in the JSON of a mount, which may run a later release.
+    ``told`` is None if the mount cannot work offline."""
     if told is None:
         return []
     known = {name: told[name] for name in ConnectionStatus.__struct_fields__ if name in told}

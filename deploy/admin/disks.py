@@ -69,7 +69,7 @@ def reports(target: Target) -> list[DiskReport]:
 
 
 class DiskCommands:
-    """Changes of one disk. Each method returns a sentence about what was done."""
+    """The operations on one disk. Each method returns a message that describes its result."""
 
     def __init__(self, target: Target, chunkserver: str, path: str) -> None:
         if not (path.startswith("/") and path.isprintable()):
@@ -92,13 +92,14 @@ class DiskCommands:
         return f"{self._name} is {'' if self._change(ADD).changed else 'already '}in service"
 
     def undo_drain(self) -> str:
-        """End a drain."""
+        """Cancel the drain of the disk."""
         if self._change(UNDO_DRAIN).changed:
             return f"{self._name} accepts replicas again"
         return f"{self._name} is not draining"
 
     def remove(self, confirm: Callable[[str], None]) -> str:
-        """Remove an empty or failed disk. ``confirm`` gets what may be lost, and may raise."""
+        """Remove an empty or failed disk. ``confirm`` is called with a description of possible data
+        loss, and may raise to abort."""
         try:
             self._change(REMOVE)
         except TideError as error:
@@ -109,7 +110,7 @@ class DiskCommands:
         return f"{self._name} is removed"
 
     def drain(self) -> str:
-        """Move all replicas to the other disks, and wait for that."""
+        """Move all replicas to the other disks, and wait until the disk is empty."""
         try:
             begun = self._change(DRAIN)
             draining = [one for one in begun.disks if one.state == DRAINING]
@@ -144,7 +145,8 @@ class DiskCommands:
             await trio.sleep(POLL_MS / 1000)
 
     def _progress(self, disks: list[DiskStatus]) -> str:
-        """What is left; empty: nothing. Failure: the drain has ended in another way."""
+        """Describe the remaining work; empty if the drain is complete. Failure if the disk has
+        failed or the drain was cancelled."""
         for disk in disks:
             if disk.state == FAILED:
                 raise Failure(

@@ -1,5 +1,7 @@
-"""A directory that receives files under untrusted names: nothing is replaced, no symbolic link is
-followed, and nothing is written outside it."""
+"""Writes files with untrusted names into a directory.
+
+No file is replaced, no symbolic link is followed, and nothing is written outside the directory.
+"""
 
 import errno
 import os
@@ -29,8 +31,8 @@ class ExportDirectory:
 
     @contextmanager
     def new_file(self, names: Sequence[bytes], mode: int = 0o600) -> Iterator[tuple[int, bytes]]:
-        """The descriptor of a new file, and its path: a name that is taken gets a number. The file
-        is on stable storage when the block ends."""
+        """Create a file, and yield its descriptor and path. A number is appended to a name that is
+        taken. The file is on stable storage when the block ends."""
         with self._directory(names[:-1]) as (parent, path):
             for name in _candidates(names[-1]):
                 with suppress(FileExistsError):
@@ -57,7 +59,7 @@ class ExportDirectory:
 
 
 def _enter(parent: int, wanted: bytes) -> tuple[int, bytes]:
-    """Open or create a directory, under another name if something else has this one."""
+    """Open or create a subdirectory, under another name if a non-directory has the wanted one."""
     for name in _candidates(wanted):
         with suppress(FileExistsError):
             os.mkdir(name, dir_fd=parent)
@@ -71,7 +73,7 @@ def _enter(parent: int, wanted: bytes) -> tuple[int, bytes]:
 
 
 def _candidates(name: bytes) -> Iterator[bytes]:
-    """A harmless form of the name, then the same with numbers."""
+    """Yield a sanitised form of the name, then numbered variants of it."""
     name = name.replace(b"/", b"_").replace(b"\0", b"_")
     if name in (b"", b".", b".."):
         name = b"_" + name
@@ -82,7 +84,7 @@ def _candidates(name: bytes) -> Iterator[bytes]:
 
 
 def copy_sparse(source: int, target: int) -> None:
-    """Copy a file. Holes and pieces of zeros become holes."""
+    """Copy a file, turning holes and all-zero ranges into holes."""
     size_bytes, at = os.fstat(source).st_size, 0
     while at < size_bytes:
         try:

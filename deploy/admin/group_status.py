@@ -32,11 +32,11 @@ _SECOND_NS = 10**9
 
 
 class MemberReport(msgspec.Struct):
-    """One member. Without an answer the numbers are 0 and the texts empty.
+    """One member. If it did not answer, the numbers are 0 and the strings empty.
 
     ``role`` is a Role of raft/contract.py, or ``joining``, ``removed``, ``down``. ``vote``: whether
-    it is a voter. Indexes count log records; ``lag`` is how many records it is behind the leader.
-    ``silent_ms``: the time since the leader last heard from it, -1: never.
+    it is a voter. Indexes count log entries; ``lag`` is the number of entries by which it trails
+    the leader. ``silent_ms``: the time since the leader last received a message from it; -1: never.
     """
 
     id: str
@@ -54,7 +54,7 @@ class MemberReport(msgspec.Struct):
     first_index: int
     last_index: int
     snapshot_index: int
-    snapshot_age_s: int  # -1: no snapshot was made or received since it started
+    snapshot_age_s: int  # -1: no checkpoint was written or received since its start
     elections: int
     trouble: str
     in_maintenance: bool = False
@@ -76,14 +76,14 @@ class GroupReport(msgspec.Struct):
     """Sentences that need no action."""
 
     def as_builtins(self) -> Any:
-        """For JSON."""
+        """Convert to JSON-compatible values."""
         return msgspec.to_builtins(self)
 
 
 async def fetch_report(
     target: Target, client: RpcClient, *, verify: bool, now_ns: int
 ) -> GroupReport:
-    """Ask all members; ``now_ns`` is the wall clock."""
+    """Query all members and build the report. ``now_ns`` is the wall-clock time."""
     observer = target.observer(client)
     view = await observer.observe()
     report = group_report(target, view, now_ns, await _in_maintenance(client, view))
@@ -96,7 +96,7 @@ async def fetch_report(
 
 
 async def _in_maintenance(client: RpcClient, view: GroupView) -> Collection[int]:
-    """The servers in maintenance. Without the leader's answer, no absence counts as planned."""
+    """Return the servers in maintenance; none if the leader does not answer."""
     if view.leader is None:
         return ()
     try:
@@ -134,7 +134,8 @@ def group_report(
 
 
 def _in_order(target: Target, view: GroupView) -> list[MemberView]:
-    """The members with a name first, in the order of the directory."""
+    """Sort the members: local ones first, in the order of the cluster file, then the rest by
+    name."""
     order = list(target.names())
     return sorted(
         view.members,
@@ -189,7 +190,7 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
 
 
 def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]:
-    """Problems that the directory of the cluster shows."""
+    """Return the problems of a member that are evident from the local cluster directory."""
     local = target.cluster
     member: Member | None = None
     if local is not None:
@@ -215,35 +216,36 @@ def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]
 
 
 def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
-    """Problems that the answer of the member shows, or a missing answer."""
+    """Return the problems of a member that are evident from its reply, or from the lack of one."""
     name = target.name_of(one.server) if one.server else one.addresses[0]
     status, now = one.status, view.configuration
     if status is None:
         return [_silence(name, view, one)]
     if status.role == LEADER and view.leader is not None and view.leader.server != one.server:
-        return [f"{name} still believes that it leads in term {status.term}: it was cut off"]
+        return [f"{name} still acts as the leader of term {status.term}: it was partitioned"]
     if status.role == REMOVED or (now is not None and one.server in now.removed):
         return [f"{name} was removed from the group: end its process"]
     if status.role == JOINING or (now and one.server not in [*now.voters, *now.learners]):
-        return [f"{name} is no member of the group"]
+        return [f"{name} is not a member of the group"]
     if now is not None and one.server in now.learners:
         return [f"{name} has the log but no vote: the command that added it was not completed"]
     found = full_disk(name, status)
     lag = _lag(view, one.server)[0]
-    return found + [f"{name} is {lag:,} records behind the leader"] * (lag > FAR_BEHIND)
+    return found + [f"{name} is {lag:,} log entries behind the leader"] * (lag > FAR_BEHIND)
 
 
 def _silence(name: str, view: GroupView, one: MemberView) -> str:
     if not 0 <= _lag(view, one.server)[1] < HEARD_MS:
         return f"{name} does not answer ({one.why})"
     return (
-        f"{name} does not answer ({one.why}), although the leader has just heard from it: if its"
+        f"{name} does not answer ({one.why}), although the leader is in contact with it: if its"
         " address has changed, run `tidefs cluster readdress` on its machine"
     )
 
 
 def _lag(view: GroupView, server: int) -> tuple[int, int]:
-    """How many records a member is behind, and ms since the leader heard from it (-1: never)."""
+    """Return a member's lag in log entries, and the ms since its last message to the leader (-1:
+    never)."""
     leader = view.leader.status if view.leader else None
     for one, match_index, silent_ms in leader.lag if leader else []:
         if leader is not None and one == server:

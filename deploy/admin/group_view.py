@@ -1,8 +1,7 @@
-"""The group of metaservers as seen from outside: its members, its leader, and requests to the
-leader.
+"""Discovers the members and the leader of the metaserver group, and sends requests to the leader.
 
-All information comes from GetMember. Every member answers it at once, and tells the addresses of
-the others; so one address is enough to start with.
+All information comes from GetMember. Every member answers that request immediately and includes the
+addresses of the other members, so one initial address is enough.
 """
 
 import os
@@ -33,17 +32,17 @@ VIEW_TIMEOUT_MS = 2_000
 POLL_MS = 50
 STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
-"""An election takes less than a second. A command that finds no leader for this long gives up."""
+"""An election takes less than a second. A command fails if it finds no leader for this long."""
 SAY_AFTER_MS = 2_000
 START_OTHERS = "start the others"
 RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
 )
-"""Errors during an election or another change of members: try again."""
+"""Transient errors, which occur during an election or a membership change."""
 
 
 class MemberView(NamedTuple):
-    """One member at one moment. ``server`` is 0 for an address at which nobody answers.
+    """The state of one member at one moment. ``server`` is 0 for an address that does not answer.
 
     If ``status`` is None, ``error`` is the reason.
     """
@@ -55,7 +54,7 @@ class MemberView(NamedTuple):
 
     @property
     def why(self) -> str:
-        """The error in words."""
+        """The error message; empty if the member answered."""
         return "" if self.error is None else self.error.detail or str(self.error)
 
     @property
@@ -71,7 +70,8 @@ class GroupView(NamedTuple):
 
     @property
     def leader(self) -> MemberView | None:
-        """The leader. A member that was cut off may claim to lead, too: the highest term counts."""
+        """The leader with the highest term: a partitioned former leader may still claim the
+        role."""
         leaders = [one for one in self.members if one.status and one.status.role == LEADER]
         return max(leaders, key=lambda one: one.status.term if one.status else 0, default=None)
 
@@ -97,7 +97,7 @@ class GroupView(NamedTuple):
         return now is not None and 2 * len(self.up() & {*now.voters}) > len(now.voters)
 
     def refuses(self) -> bool:
-        """Whether all members refuse to answer, which will not change by itself."""
+        """Whether all members fail with permanent errors, so that waiting is pointless."""
         errors = [one.error for one in self.members]
         return all(error is not None and error.code not in RETRYABLE for error in errors)
 
@@ -107,7 +107,7 @@ class GroupView(NamedTuple):
 
 
 class GroupObserver:
-    """Asks the members of one group for their status, and remembers their addresses."""
+    """Queries the status of the members of one group, and remembers their addresses."""
 
     def __init__(
         self,
@@ -118,11 +118,11 @@ class GroupObserver:
         *,
         leader_only: bool = False,
     ) -> None:
-        """``known`` members are in the directory of a cluster; ``addresses`` may be of any member.
+        """``known``: the members in the cluster directory. ``addresses``: addresses of any members.
 
-        ``remembered`` addresses may be out of date: they are asked only if no leader is found
-        without them. ``leader_only``: a view need not have the other members, so that a silent one
-        causes no delay.
+        ``remembered`` addresses may be out of date, and are queried only if no leader is found
+        without them. ``leader_only``: return as soon as the leader is found, so that an
+        unresponsive member causes no delay.
         """
         self.client = client
         self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
@@ -133,7 +133,7 @@ class GroupObserver:
         self._leader_only = leader_only
 
     async def observe(self) -> GroupView:
-        """Ask all members in parallel, including those that are learned from the answers."""
+        """Query all members in parallel, including those discovered from the replies."""
         found: dict[int, MemberView] = {}
         todo = [MemberView(server, places, None, None) for server, places in self._known.items()]
         todo += [MemberView(0, [address], None, None) for address in self._addresses]
@@ -156,7 +156,8 @@ class GroupObserver:
     async def _explore(
         self, todo: list[MemberView], found: dict[int, MemberView]
     ) -> list[MemberView]:
-        """Ask ``todo`` and the members that they name. Returns the addresses without an answer."""
+        """Query ``todo`` and the members that their replies name. Returns the unresponsive
+        addresses."""
         nameless: list[MemberView] = []
         while todo:
             answers: list[MemberView] = []
@@ -194,7 +195,7 @@ class GroupObserver:
                 # Two machines with one host name have a socket at the same path.
                 await self._ask(one._replace(addresses=one.addresses[1:]), answers, asking)
                 return
-            # Another server has this address now: the member is not there.
+            # The address now belongs to another server, so the member is unreachable.
             other = server_name(ServerId(status.server))
             words = f"{one.addresses[0]} is now the address of server {other}"
             answers.append(one._replace(error=TideError(Code.DISCONNECTED, words)))
@@ -249,7 +250,8 @@ class GroupObserver:
         timeout_ms: int,
         on_view: Callable[[GroupView], None],
     ) -> R:
-        """Wait for the reply; NOT_LEADER when another one leads: a failed leader never replies."""
+        """Send a request and wait for the reply. Raises NOT_LEADER as soon as another member
+        becomes leader, because a failed leader never replies."""
         outcome: list[R | TideError] = []
         async with trio.open_nursery() as nursery:
 
@@ -280,9 +282,10 @@ class GroupObserver:
 
 
 async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, GroupView]:
-    """The status of the cluster from its leader, or why there is none; and the members.
+    """Return the leader's status of the cluster, or the error that prevented it, and the group
+    view.
 
-    An election or a transfer of the leadership is awaited for STATUS_TIMEOUT_MS.
+    Waits up to STATUS_TIMEOUT_MS for an election or a leadership transfer.
     """
     view = await observer.observe()
     deadline = trio.current_time() + STATUS_TIMEOUT_MS / 1000
@@ -297,7 +300,7 @@ async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, Gr
                 failure = error
         is_late = trio.current_time() >= deadline
         await trio.sleep(POLL_MS / 1000)
-        # The leader may have found out meanwhile that it has no majority.
+        # The leader may have detected meanwhile that it has lost its majority.
         view = await observer.observe()
         if is_late:
             return (failure if failure and view.leader else no_leader_error(view)), view
@@ -314,10 +317,10 @@ class _RetryTimer:
         self._last = self._began
 
     def tried(self, error: TideError) -> None:
-        """An attempt failed. Raises the error when the attempts have failed for too long."""
+        """Record a failed attempt. Raises the error once attempts have failed for too long."""
         now = trio.current_time()
         if now - self._last > SAY_AFTER_MS / 1000:
-            self._began = now  # the attempt before was being processed meanwhile
+            self._began = now  # the previous attempt was making progress
         self._last = now
         if now - self._began > LEADER_TIMEOUT_MS / 1000:
             raise error
@@ -328,7 +331,7 @@ class _RetryTimer:
 
 
 def no_leader_error(view: GroupView) -> TideError:
-    """The error when there is no leader, with the reason."""
+    """Return an error that explains why the group has no leader."""
     up = view.up()
     configuration = view.configuration
     if configuration is None:
@@ -360,7 +363,7 @@ def no_leader_error(view: GroupView) -> TideError:
 
 
 def full_disk(name: str, status: MemberStatus) -> list[str]:
-    """A sentence if the disk of a member is full."""
+    """Return a list with one message if the disk of a member is full, else an empty list."""
     if status.spare_bytes >= 0:
         return []
     missing_mib = -(status.spare_bytes // MIB)
@@ -368,7 +371,7 @@ def full_disk(name: str, status: MemberStatus) -> list[str]:
 
 
 def _places(found: Iterable[MemberView]) -> dict[int, list[str]]:
-    """The addresses of the members, as they tell each other's."""
+    """Return the member addresses from the reported configurations; the newest takes precedence."""
     return {
         place.server: _usable(place)
         for one in sorted(found, key=lambda one: one.status.commit_index if one.status else 0)
@@ -378,6 +381,7 @@ def _places(found: Iterable[MemberView]) -> dict[int, list[str]]:
 
 
 def _usable(place: ServerPlace) -> list[str]:
-    """The path of a socket on another machine may be that of another server on this one."""
+    """Drop the Unix sockets of a remote server: the same path may belong to another server
+    locally."""
     remote = [address for address in place.addresses if not address.startswith(UNIX)]
     return remote if remote and place.host != os.uname().nodename else list(place.addresses)

@@ -1,4 +1,4 @@
-"""Identities for servers that run by configuration files, and for who owns them."""
+"""Issues identities for servers that are started from configuration files, and for their owner."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,7 +24,8 @@ _KINDS: dict[str, type[ServerConfig]] = {
 
 
 def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
-    """Make a directory for the server of each file, below ``directory``; these, by file."""
+    """Create an identity directory below ``directory`` for the server of each configuration file.
+    Returns the directories by file."""
     configs = {path: _load(path) for path in paths}
     cluster, *others = sorted({config.cluster for config in configs.values()})
     if others:
@@ -41,12 +42,13 @@ def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
         return {path: _identify(directory, config) for path, config in configs.items()}
     except OSError as error:
         raise Failure(
-            Exit.LACKING, f"{error.filename}: {error.strerror}; choose a folder that you can write"
+            Exit.LACKING, f"{error.filename}: {error.strerror}; choose a writable directory"
         ) from None
 
 
 def _check_not_replaced(directory: Path, cluster: str) -> None:
-    """Failure: this user's identity has taken part in replacing the authority in ``directory``."""
+    """Failure if this user's identity shows that the authority in ``directory`` was, or is being,
+    replaced."""
     own = own_directory() / cluster
     if not (own / PINS).exists():
         return
@@ -90,6 +92,8 @@ def _issue(directory: Path, speaker: Speaker) -> tuple[bytes, bytes]:
     made = access.issued(directory, speaker)
     if made is None:
         raise Failure(
-            Exit.LACKING, f"{directory} lacks the authority's key: use the folder where it was made"
+            Exit.LACKING,
+            f"{directory} lacks the authority's key: use the directory in which the authority was"
+            " created",
         )
     return made

@@ -1,5 +1,4 @@
-"""How a machine gets access to a cluster, and servers of it: ``TOKEN@host:port`` in place of a
-SOURCE."""
+"""Enrols this machine, as a client or with servers, from an invitation ``TOKEN@host:port``."""
 
 import re
 import socket
@@ -24,8 +23,8 @@ _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
 
 
 def split_token(text: str) -> tuple[Token | None, str]:
-    """The token in front of a SOURCE, if there is one, and the SOURCE. Failure(USAGE): a part of
-    the token is missing."""
+    """Split a SOURCE into its token (None if absent) and the rest. Failure(USAGE) if the token is
+    incomplete."""
     found = _WITH_TOKEN.fullmatch(unwrapped(text))
     if found is None:
         return None, text
@@ -36,21 +35,22 @@ def split_token(text: str) -> tuple[Token | None, str]:
 
 
 def join(token: Token, source: Source) -> None:
-    """Use a token: from then on this user has access to the cluster."""
+    """Exchange a token for an identity, which gives this user access to the cluster."""
     if source.directory is not None:
         raise Failure(
-            Exit.USAGE, f"{source.directory} is a folder, which needs no token: leave it out"
+            Exit.USAGE, f"{source.directory} is a directory, which needs no token: omit the token"
         )
     directory = own_directory()
     _enrol(source.addresses, token, directory)
-    say(f"this machine has access now; what proves it is in {directory}")
+    say(f"this machine has access now; its identity is stored in {directory}")
 
 
 def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:
-    """Use a token for servers: a new, empty ``directory`` gets what they need. They are not
-    started.
+    """Exchange a server token for an identity, and set up the servers in the empty ``directory``.
+    The servers are not started.
 
-    ``host``: the address of this machine for others; empty: that by which it reaches them.
+    ``host``: the address at which other machines reach this one; empty: the local address of the
+    route to the metaservers.
     """
     enrolled = _enrol(addresses, token, directory / access.ACCESS)
     if not enrolled.servers:
@@ -79,7 +79,7 @@ def _enrol(addresses: Sequence[str], token: Token, directory: Path) -> Enrolled:
 
 
 def _own_address(address: str) -> str:
-    """The address of this machine on the way to another one. Nothing is sent (udp(7))."""
+    """Return the local address of the route to ``address``. No packet is sent (udp(7))."""
     host, _, port = address.removeprefix("tcp:").rpartition(":")
     family, kind, _, _, remote = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[
         0

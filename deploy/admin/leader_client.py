@@ -1,4 +1,4 @@
-"""Requests to the leader of the group of metaservers, one after the other."""
+"""Sends sequential requests to the leader of the metaserver group."""
 
 from typing import TypeVar
 
@@ -20,7 +20,8 @@ class LeaderClient:
         self._addresses: list[str] = []
 
     async def ask(self, request: Request[R], *, timeout_ms: int = ASK_TIMEOUT_MS) -> R:
-        """The reply. TideError: the leader refused, or nobody answered for LEADER_TIMEOUT_MS."""
+        """Send a request and return the reply. TideError if the leader refuses, or if no leader
+        answers for LEADER_TIMEOUT_MS."""
         began = trio.current_time()
         while True:
             if not self._addresses:

@@ -1,4 +1,4 @@
-"""Let other machines use a cluster: the requests to its leader, and tokens."""
+"""Enrols other machines in a cluster: access requests to the leader, and invitation tokens."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -29,12 +29,12 @@ UPGRADE_FIRST = (
     " --address` with a metaserver that joined under another machine name"
 )
 LOST_AFTER_MS = 2_000
-"""A member that the leader has heard more recently is running."""
+"""A member counts as running if the leader has received a message from it within this time."""
 
 
 def ask(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
-    """Ask the leader. Servers in a directory that do not run are started for that, unless there are
-    metaservers on other machines."""
+    """Run ``work`` in a session with the leader. A stopped local cluster is started for the
+    duration, unless it has metaservers on other machines."""
     cluster = target.cluster
     running = (
         nullcontext()
@@ -60,7 +60,7 @@ def owner_rights() -> Iterator[None]:
 
 
 def authority_of(target: Target) -> str:
-    """The certificate of the cluster's authority; empty: this user knows of none."""
+    """Return the certificate of the cluster's authority; empty if this user has none."""
     if target.cluster is not None:
         return files.authority(target.cluster.directory) if target.cluster.file.secured else ""
     own = filter(None, map(Keyring(own_directory()).find, target.addresses))
@@ -68,24 +68,24 @@ def authority_of(target: Target) -> str:
 
 
 def check_closed(target: Target) -> None:
-    """Failure: everybody may use the cluster, or this user may not."""
+    """Failure if the cluster is unsecured, or if this user has no identity for it."""
     if authority_of(target):
         return
     if target.cluster is None:
         raise Failure(
             Exit.WRONG,
-            f"you have no identity for {target.name}: give the folder of the cluster, or close one"
-            " that has none with `tidefs access issue`",
+            f"you have no identity for {target.name}: give the cluster directory, or secure a"
+            " cluster that has no directory with `tidefs access issue`",
         )
     raise Failure(
         Exit.WRONG,
-        f"everybody who can reach its ports can use {target.name}: close them first, with"
-        f" `tidefs access enable {target.name} --address HOST`",
+        f"anyone who can reach its ports can use {target.name}: secure it first, with `tidefs"
+        f" access enable {target.name} --address HOST`",
     )
 
 
 def reached_at(target: Target) -> str:
-    """The SOURCE by which other machines reach the cluster. Failure: they cannot."""
+    """Return the SOURCE at which other machines reach the cluster. Failure if there is none."""
     check_closed(target)
     found = [one for one in target.metaserver_addresses() if one.startswith(_TCP)]
     if not found:
@@ -94,8 +94,12 @@ def reached_at(target: Target) -> str:
 
 
 async def let_in(session: Session, target: Target, access: Access) -> str:
-    """Let a machine in; its token, in front of the addresses of all members. The metaservers tell
-    the addresses of each other, which it must be able to use."""
+    """Authorise a machine, and return its invitation: a token followed by the addresses of all
+    members.
+
+    The current addresses of the local members are recorded first, because the metaservers pass each
+    other's addresses on to the machine.
+    """
     cluster = target.cluster
     if cluster is not None:
         voters = (await session.ask(GetMember())).configuration.voters
@@ -109,9 +113,9 @@ async def let_in(session: Session, target: Target, access: Access) -> str:
 
 
 async def lost_members(session: Session, name: str) -> list[int]:
-    """The members of the group that belong to the machine with this name and do not run.
+    """Return the members that belong to the named machine and are not running.
 
-    Failure(BUSY) when the metaserver of an invited machine with this name is running.
+    Failure(BUSY) if the metaserver of an invited machine with this name is running.
     """
     leader = await session.ask(GetMember())
     listed = (await session.ask(ListAccess())).accesses
@@ -138,8 +142,8 @@ def _silent(leader: MemberStatus) -> set[int]:
 
 
 def _source_of(leader: MemberStatus, target: Target) -> str:
-    """The addresses of all members, those that run first; and those from the command line, which
-    may be other names of the same members."""
+    """Join the addresses from the command line, which may be aliases, with those of all members,
+    running members first."""
     silent = _silent(leader)
     places = sorted(leader.configuration.places, key=lambda place: place.server in silent)
     found = [*target.addresses, *(address for place in places for address in place.addresses)]

@@ -43,7 +43,8 @@ def start(target: Target, words: Sequence[str], duration_ms: int, *, force: bool
 
 
 def stop(target: Target, words: Sequence[str]) -> list[ServerWindow]:
-    """End the maintenance of servers, or of all servers; those whose maintenance has ended."""
+    """End the maintenance of the given servers, or of all. Returns the servers that were
+    affected."""
     servers = _servers(target)
     chosen = _find(target, servers, words) if words else servers
     ending = [one for one in chosen if one.remaining_ms]
@@ -63,13 +64,13 @@ def name_of(target: Target, one: ServerWindow) -> str:
 
 
 def title(target: Target, one: ServerWindow) -> str:
-    """How a message names a server."""
+    """Format the name and host of a server for a message."""
     name = name_of(target, one) or f"{one.role} {server_name(ServerId(one.server))}"
     return on_one_line(f"{name} on {one.host}" if one.host and ":" not in name else name)
 
 
 def _servers(target: Target) -> list[ServerWindow]:
-    """All servers. The target learns their names."""
+    """List all servers, and register their names with the target."""
     servers = ask(target, ListMaintenance()).servers
     for one in servers:
         target.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
@@ -91,6 +92,6 @@ def _matches(target: Target, servers: list[ServerWindow], word: str) -> list[Ser
     by_id = [one for one in matching if server_name(ServerId(one.server)).startswith(word.lower())]
     if matching and len(by_id) < 2:
         return matching
-    why = "is the beginning of several ids" if by_id else "is no host or server of this cluster"
+    why = "is a prefix of several ids" if by_id else "is not a host or server of this cluster"
     known = ", ".join(title(target, one) for one in servers)
     raise Failure(Exit.USAGE, f"{word!r} {why}; the servers are: {known}")

@@ -1,4 +1,4 @@
-"""Many small questions to the leader, with one round trip for each compound of them."""
+"""Batches small read requests to the leader into compounds, one round trip each."""
 
 from collections.abc import Sequence
 from typing import Protocol, TypeVar
@@ -20,8 +20,8 @@ class RequestSender(Protocol):
 
 
 async def ask_each(leader_client: RequestSender, requests: Sequence[Request[R]]) -> list[R | None]:
-    """The reply to each of these reads; None where its inode does not exist. TideError: any other
-    refusal."""
+    """Return the reply to each read request, or None where its inode does not exist. TideError for
+    any other error."""
     replies: list[R | None] = []
     while part := requests[len(replies) : len(replies) + STEPS_MAX]:
         steps = [Step(one.METHOD, list(as_sent(one))) for one in part]

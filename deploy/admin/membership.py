@@ -1,4 +1,4 @@
-"""Changes of the group of metaservers: the requests, and the checks before them."""
+"""Validates and requests membership changes of the metaserver group."""
 
 from collections.abc import Iterable, Sequence
 
@@ -24,12 +24,12 @@ PROGRESS_EVERY_MS = 2_000
 
 
 def wait_leader(target: Target) -> GroupView:
-    """The members, as soon as there is a leader; TideError when there is none."""
+    """Wait for a leader and return the group view. TideError if none is elected in time."""
     return run_with_client(target.way, lambda client: target.observer(client).wait_leader())
 
 
 def configuration_of(view: GroupView) -> Configuration:
-    """The members of the group whose leader was found."""
+    """Return the configuration from a view that has a leader."""
     assert view.configuration is not None
     return view.configuration
 
@@ -88,16 +88,16 @@ class _Progress:
         self._said = ""
 
     def look(self, view: GroupView) -> None:
-        """Print the progress from time to time."""
+        """Print the progress periodically."""
         leader = view.leader.status if view.leader else None
         if leader is None or elapsed_ms(self._said_ns) < PROGRESS_EVERY_MS:
             return
         words = []
         for server, match_index, _ in leader.lag:
             if server in self._servers:
-                far = f"has {match_index:,} of {leader.last_index:,} records"
+                far = f"has {match_index:,} of {leader.last_index:,} log entries"
                 if match_index + 1 < leader.first_index:
-                    far = f"is being sent a snapshot of {leader.checkpoint_index:,} records"
+                    far = f"is being sent a checkpoint of {leader.checkpoint_index:,} log entries"
                 words.append(f"{self._target.name_of(server)} {far}")
         sentence = "; ".join(words)
         if sentence and sentence != self._said:
@@ -106,10 +106,10 @@ class _Progress:
 
 
 def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[ServerPlace]:
-    """The servers at these addresses. Each text has the addresses of one server, separated by
-    commas.
+    """Identify the metaservers at the given addresses. Each text lists the addresses of one server,
+    separated by commas.
 
-    Failure(USAGE) for a server that neither waits to join a group nor is a member of this one.
+    Failure(USAGE) for a server that is neither waiting to join nor a member of this group.
     """
     wanted = [parse_addresses(text) for text in texts]
 
@@ -128,8 +128,8 @@ def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[Ser
         if status.role != JOINING and status.server not in [*now.voters, *now.learners]:
             raise Failure(
                 Exit.USAGE,
-                f"{addresses[0]} is not waiting to join a group: format its folder with `tidefs"
-                " metaserver --format --join`",
+                f"{addresses[0]} is not waiting to join a group: format its data directory with"
+                " `tidefs metaserver --format --join`",
             )
         found.append(ServerPlace(status.server, status.host, addresses))
     return found
@@ -141,7 +141,7 @@ def current_members(now: Configuration, servers: Iterable[int]) -> list[int]:
 
 
 def check_growth(now: Configuration, more: int, what: str) -> None:
-    """Failure(USAGE) when the group cannot have so many more members; ``what`` is the option."""
+    """Failure(USAGE) if the group cannot grow by ``more`` members. ``what`` names the option."""
     if more < 1:
         raise Failure(Exit.USAGE, f"{what}: there is nothing to add")
     check_odd(len(now.voters) + more, f"adding {more} to a group of {len(now.voters)}")
@@ -172,7 +172,7 @@ def check_removal(
         whose = (
             f"{silent} does not answer: start it, or remove that one instead"
             if down
-            else (f"{len(rest)} of {size} is none: add two first (`tidefs cluster add`)")
+            else (f"{len(rest)} of {size} is not a majority: add two first (`tidefs cluster add`)")
         )
         raise Failure(
             Exit.UNREACHABLE,

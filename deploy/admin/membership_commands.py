@@ -1,10 +1,11 @@
-"""Adding, removing and replacing metaservers, and changing the leader, while the cluster is in use.
+"""Adds, removes and replaces metaservers, and transfers the leadership, while the cluster is in
+use.
 
-The log of the group decides who is a member. The steps before and after that decision (directories,
-processes, ``cluster.toml``) may be interrupted; then repeating the command completes them. All
-arguments are checked before anything is created, and again by the leader.
+The operation log determines the membership. The local steps before and after that decision
+(directories, processes, ``cluster.toml``) may be interrupted; repeating the command completes them.
+All arguments are validated before anything is created, and again by the leader.
 
-Each function returns sentences about what was done.
+Each operation returns the messages that describe its result.
 """
 
 from collections.abc import Sequence
@@ -77,8 +78,8 @@ def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> li
 
 
 def prepare(target: Target, cluster: Cluster) -> list[str]:
-    """Start a metaserver that waits to join the group. Former members in the directory are set
-    aside."""
+    """Start a metaserver that waits to join the group. The directories of former members are
+    renamed."""
     with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
         with locked(cluster.directory, say):
@@ -100,7 +101,7 @@ def prepare(target: Target, cluster: Cluster) -> list[str]:
 
 
 def how_to_add(cluster: Cluster, member: Member) -> str:
-    """The command that makes a waiting metaserver a member."""
+    """Return instructions for making a waiting metaserver a member."""
     if member.replaces:
         return (
             "its metaserver waits to replace the lost one:"
@@ -130,7 +131,7 @@ def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
         with locked(directory, say):
             kept = member_slots.remove_members(target.reopen(), leaving, say)
     done = [
-        f"{name} is no longer a member" + (f"; its folder is kept as {path}" if path else "")
+        f"{name} is no longer a member" + (f"; its directory is kept as {path}" if path else "")
         for name, path in kept.items()
     ]
     done += [_has_left(target, one) for one in elsewhere]
@@ -185,7 +186,8 @@ def replace_running(target: Target, word: str, address: str, timeout_ms: int) ->
 
 
 def transfer(target: Target, word: str | None, timeout_ms: int) -> list[str]:
-    """Make the member ``word`` the leader, or the one with the newest log."""
+    """Transfer the leadership to the member named ``word``; if None, to the most up-to-date
+    follower."""
     view = wait_leader(target)
     leader = view.leader
     assert leader is not None
@@ -230,7 +232,7 @@ def _leave(target: Target, words: Sequence[str], timeout_ms: int) -> list[int]:
 
 
 def _find(target: Target, word: str, now: Configuration) -> int:
-    """A member, or else a former one."""
+    """Resolve a name to a current member or, failing that, a former one."""
     members = [*now.voters, *now.learners]
     is_member = bool(target.servers(METASERVER).matching(word, members))
     return target.find(word, members if is_member else [*members, *now.removed])
@@ -245,7 +247,7 @@ def _has_left(target: Target, server: int) -> str:
 
 
 def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Member:
-    """``old`` itself if it is in the directory; otherwise a metaserver there that waits to join."""
+    """Return the local metaserver that is or replaces ``old``, or else one that waits to join."""
     for member in cluster.file.of(METASERVER):
         if old == member.server or old in member.replaces:
             return member
@@ -255,13 +257,14 @@ def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Mem
             Exit.USAGE,
             f"{word} is not in {cluster.directory}: run this command on its machine, or on one"
             " whose metaserver waits after `tidefs join` or `tidefs cluster prepare`. Or start a"
-            " new metaserver in a folder that was formatted with --join, and give its --address",
+            " new metaserver in a data directory that was formatted with --join, and give its"
+            " --address",
         )
     return waiting
 
 
 def _waiting(cluster: Cluster, now: Configuration) -> Member | None:
-    """A metaserver in the directory that has never had a vote."""
+    """Return a local metaserver that has never been a voter, if any."""
     for member in cluster.file.of(METASERVER):
         is_new = member.server not in (*now.voters, *now.removed)
         if is_new and not data_directories.is_lost(cluster.member_directory(member)):
@@ -284,13 +287,14 @@ def _record_names(target: Target, places: Sequence[ServerPlace], timeout_ms: int
                 named.append(replace(place, addresses=[own.addresses[0], *place.addresses]))
     if named:
         change_members(target, named, [], timeout_ms)
-        wait_leader(target)  # learns the names
+        wait_leader(target)  # registers the names with the target
 
 
 def _make_instead(
     target: Target, cluster: Cluster, old: Member, view: GroupView
 ) -> tuple[Member, list[str]]:
-    """A new member with the name of ``old``, not started yet; and sentences about what was done."""
+    """Create, but do not start, a new member with the name of ``old``. Also returns result
+    messages."""
     replaces = current_members(configuration_of(view), [*old.replaces, old.server])
 
     def make_way(new: Sequence[Member]) -> None:
@@ -302,14 +306,14 @@ def _make_instead(
     if not replaces:
         raise Failure(
             Exit.WRONG,
-            f"{new.name} was not a member yet, so there is nothing to replace. Its folder was made"
-            f" again: `tidefs cluster add {cluster.directory}` completes its addition",
+            f"{new.name} was not a member yet, so there is nothing to replace. Its directory was"
+            f" recreated: `tidefs cluster add {cluster.directory}` completes its addition",
         )
-    return new, [f"the old folder of {new.name} is kept as {aside}"] if aside else []
+    return new, [f"the old directory of {new.name} is kept as {aside}"] if aside else []
 
 
 def _end_orphan(cluster: Cluster, member: Member) -> None:
-    """Stop the process of a member whose directory, with the process id, was deleted."""
+    """Stop the process of a member whose directory, including its pid file, was deleted."""
     config = cluster.member_directory(member) / "config.toml"
     for pid in pids_serving(METASERVER, config):
         stop_processes(
@@ -332,7 +336,7 @@ def _joined(names: list[str]) -> str:
 
 
 def _size(target: Target) -> str:
-    """How many failures the group survives, and how to check it."""
+    """Describe the size and the fault tolerance of the group."""
     voters = len(configuration_of(wait_leader(target)).voters)
     bears = (voters - 1) // 2
     survives = f"survives the loss of {bears}" if bears else "survives no loss"

@@ -30,7 +30,7 @@ class MemberMetrics(NamedTuple):
 
 
 async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
-    """Ask all known members in parallel."""
+    """Query all known members in parallel."""
     members = [one for one in (await target.observer(client).observe()).members if one.server]
     found: dict[int, MemberMetrics] = {}
 
@@ -61,7 +61,7 @@ async def _ask(
 
 
 def prometheus_text(members: list[MemberMetrics]) -> str:
-    """The lines of all metrics, grouped by name."""
+    """Format all metrics, grouped by name."""
     from ...fs.metrics.exposition import exposition  # noqa: PLC0415 (see that module)
 
     samples: list[Sample] = []
@@ -77,8 +77,8 @@ def prometheus_text(members: list[MemberMetrics]) -> str:
 
 
 def _text_of_values(members: list[MemberMetrics]) -> str:
-    """Scripts may rely on the released form of these lines. ``prometheus_client`` would reorder
-    their labels, and write integers as ``1.0`` or ``1e+06``."""
+    """Format the plain values in their released form, on which scripts may rely.
+    ``prometheus_client`` would reorder the labels, and write integers as ``1.0`` or ``1e+06``."""
     samples: dict[str, list[str]] = {"up": []}
     for one in members:
         labels = f'server="{server_name(ServerId(one.server))}"'

@@ -34,7 +34,7 @@ def _reason(path: str, error: OSError) -> str:
         )
     if error.errno == errno.ENONET:
         return (
-            f"{path} is not on this machine, and the mount works without servers: when it is"
-            f" connected again, `tidefs hoard add {path}` brings it and keeps it here"
+            f"{path} is not cached, and the mount is offline: after reconnecting, `tidefs hoard"
+            f" add {path}` caches it for offline use"
         )
     return f"{path}: {error.strerror}"

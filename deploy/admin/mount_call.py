@@ -1,7 +1,7 @@
-"""The mount above a path, and one request to its process, for commands that must start quickly.
+"""Finds the mount that contains a path, and sends single synchronous requests to its process.
 
-To import trio and all that a session needs takes most of the time of a short command, and a second
-on a busy machine. So nothing here needs an event loop; `mount_client.py` is for longer talks.
+Importing trio and the session code takes most of the run time of a short command, up to a second on
+a busy machine, so this module needs no event loop. `mount_client.py` handles longer exchanges.
 """
 
 import json
@@ -26,7 +26,7 @@ R = TypeVar("R", bound=Message)
 
 
 def mount_of(path: str) -> tuple[str, str]:
-    """The mount point above a path, and the path within the mount, from ``/`` on."""
+    """Return the mount point that contains a path, and the absolute path within that mount."""
     point, mount = mountinfo.find(path)
     inside: list[str] = []
     while mount is None and point != "/":
@@ -39,7 +39,7 @@ def mount_of(path: str) -> tuple[str, str]:
 
 
 def stats_of(point: str) -> dict[str, Any]:
-    """The statistics of the mount at ``point``; empty if it does not tell."""
+    """Return the statistics of the mount at ``point``; empty if they are unavailable."""
     try:
         return dict(json.loads(os.getxattr(point, STATS)))
     except OSError:
@@ -58,8 +58,8 @@ def check_connected(path: Path) -> None:
 
 
 def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:
-    """The reply of the process that has the socket ``path``. TideError: its refusal, or
-    DISCONNECTED when it cannot be reached or is silent for ``timeout_ms``."""
+    """Send a request to the process behind the socket ``path``, and return the reply. TideError if
+    it refuses; DISCONNECTED if it is unreachable or does not reply within ``timeout_ms``."""
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     connection = Connection(f"unix:{path}", hello=hello, expected_role=CLIENT)
     reader = FrameReader()
@@ -86,7 +86,7 @@ def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_M
 
 
 def _exchange(stream: socket.socket, connection: Connection, reader: FrameReader) -> None:
-    """Send what is unsent, and process what arrives next."""
+    """Send all pending output, and process the next input."""
     if connection.unsent_bytes:
         stream.sendall(b"".join(connection.out))
         connection.sent(connection.unsent_bytes)

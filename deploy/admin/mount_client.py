@@ -1,4 +1,4 @@
-"""Requests to the process of a mount, for commands about its work without servers."""
+"""Sends requests to the process of a mount, for the commands that manage offline work."""
 
 import os
 from collections.abc import Awaitable, Callable
@@ -36,7 +36,7 @@ class MountClient:
         self._peer = peer
 
     async def ask(self, request: Request[R], *, timeout_ms: int = CALL_TIMEOUT_MS) -> R:
-        """The reply. Failure: the reason, with the name of the mount."""
+        """Send a request and return the reply. A Failure names the mount and the reason."""
         try:
             return await self._peer.call(request, timeout_ms=timeout_ms)
         except TideError as error:
@@ -48,9 +48,10 @@ class MountClient:
 
 
 def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
-    """Run ``work`` with a connection to the process of the mount on ``point``; its result.
+    """Run ``work`` with a connection to the process of the mount on ``point``, and return its
+    result.
 
-    Failure: nothing is mounted there, or it is the mount of another user.
+    Failure if nothing is mounted there, or if the mount belongs to another user.
     """
     point, mount = mountinfo.find(point)
     if mount is None or not mount.ours:
@@ -68,7 +69,8 @@ def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
 
 
 def connection_of(mount: mountinfo.Mount) -> ConnectionStatus | None:
-    """The connection of a mount; None if it cannot work without servers, or does not say."""
+    """Return the connection status of a mount; None if it cannot work offline or does not
+    answer."""
 
     async def work(client: MountClient) -> ConnectionStatus:
         return await client.ask(GetConnection(), timeout_ms=LOOK_TIMEOUT_MS)
@@ -100,6 +102,6 @@ async def _connected(
             try:
                 outcome = await work(MountClient(point, peer))
             except (TideError, Failure) as error:
-                outcome = error  # raised outside of the nursery, it is not in an exception group
+                outcome = error  # re-raised outside the nursery, to avoid an exception group
         nursery.cancel_scope.cancel()
     return outcome

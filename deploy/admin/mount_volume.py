@@ -1,4 +1,4 @@
-"""Which directory a mount shows, and in which mode, according to the volumes of the cluster."""
+"""Determines the root directory and the mode of a new mount from the volumes of the cluster."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -34,11 +34,14 @@ def choose_volume(
     own: int = 0,
     identity: Path | None = None,
 ) -> VolumeRoot:
-    """The selected volume. The mode is that of the options, of the volume, or the default. If no
-    server answers, both are those of an earlier mount on this point that works without servers.
+    """Return the root and mode of the selected volume.
 
-    ``own``: the root of the only volume that this machine may use; 0: it may use all.
-    ``identity``: see ``Way``."""
+    The mode comes from the options, else from the volume, else it is the default. If no server
+    answers, both come from an earlier mount on this point that can work offline.
+
+    ``own``: the root of the only volume that this machine may use; 0: it may use all. ``identity``:
+    see ``Way``.
+    """
     if options.snapshot or (options.is_mode_asked and not options.volume):
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
@@ -76,7 +79,8 @@ def choose_volume(
 
 
 def _earlier(options: MountOptions, point: str) -> VolumeRoot | None:
-    """What an earlier mount on this point has shown, if it can be shown again without servers."""
+    """Return the root and mode of an earlier mount on this point, if they can be mounted
+    offline."""
     shown = remembered(options, point).volumes.get(options.volume)
     if shown is None:
         return None
@@ -86,7 +90,7 @@ def _earlier(options: MountOptions, point: str) -> VolumeRoot | None:
 
 
 def _first_needs_server(options: MountOptions, error: TideError) -> TideError:
-    """The error, with what a user of a mode that works without servers must know."""
+    """For a mode that can work offline, add to the error that the first mount needs a server."""
     if not options.mode.disconnects:
         return error
     return TideError(

@@ -1,4 +1,4 @@
-"""What ``tidefs up`` and ``tidefs status`` say about the servers of several machines."""
+"""Summarises and names the servers of all machines, for ``tidefs up`` and ``tidefs status``."""
 
 from collections.abc import Iterable
 
@@ -14,12 +14,12 @@ from .target import Target
 
 
 def summary(cluster: Cluster) -> str:
-    """The servers of a cluster whose local servers have just been started."""
+    """Summarise the servers of a cluster whose local servers have just been started."""
     target = Target(str(cluster.directory))
     status, _ = run_with_client(target.way, lambda client: leader_status(target.observer(client)))
-    replicas = ""  # the directory knows only the count with which it was created
+    replicas = ""  # the cluster file has only the initial replica count
     if not isinstance(status, TideError):
-        replicas = f", {count(status.replicas_wanted, 'copy', 'copies')} of all data"
+        replicas = f", {count(status.replicas_wanted, 'replica')} of all data"
     if whole := _several_machines(cluster, status):
         own = _counted(member.role for member in cluster.file.members)
         return f"{whole}{replicas}; this machine has {own}"
@@ -28,7 +28,7 @@ def summary(cluster: Cluster) -> str:
 
 
 def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
-    """The servers of the whole cluster; empty: all are on this one."""
+    """Summarise the servers of the whole cluster; empty if all are local."""
     if not cluster.file.address:
         return ""
     if isinstance(status, TideError):
@@ -45,7 +45,7 @@ def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
 
 
 def name_servers(report: Report, target: Target) -> None:
-    """Give the servers of other machines their names, and all servers their hosts."""
+    """Fill in the names of remote servers and the hosts of all servers in a report."""
     names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
     for server in report.servers:
         if server.role in names:

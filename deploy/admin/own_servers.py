@@ -1,6 +1,7 @@
-"""The servers that an invited machine may have: the list in its access.
+"""Maintains the list of servers that an invited machine is authorised to run.
 
-A machine without the authority's key gets a certificate only for a server in that list.
+The list is part of the machine's access record. A machine without the authority's key receives
+certificates only for the servers in that list.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
-"""Paths in a file system that is not mounted: from a path to its inode, and from inodes to paths.
+"""Resolves paths to inodes and inodes to paths, without a mount.
 
-Paths begin at the root of the file system. Names come from back references, one level of the tree
-after the other. Where the metaservers have none, the names are searched for.
+Paths start at the root of the file system. Names come from back references, one tree level at a
+time. If the metaservers have no back references, the directory entries are searched.
 """
 
 import os
@@ -18,15 +18,16 @@ from .many import RequestSender, ask_each
 
 ROOT = 1
 SEARCHED_AT_ONCE = 10_000
-"""A request has so many inodes at most."""
+"""The maximum number of inodes in one FindNames."""
 ASKED_AT_ONCE = 512
-"""The inodes in one GetNames."""
+"""The maximum number of inodes in one GetNames."""
 NO_BACK_REFERENCES = frozenset({Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED})
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
 
 
 async def inode_at(leader_client: RequestSender, path: str) -> int:
-    """The inode at a path; links are not followed. An error of NO_SUCH_PATH when there is none."""
+    """Resolve a path without following symbolic links. Raises a code in NO_SUCH_PATH if it does not
+    exist."""
     inode = ROOT
     for name in os.fsencode(path).split(b"/"):
         if name in (b"", b"."):
@@ -59,10 +60,9 @@ def shown(path: bytes) -> str:
 
 
 class Directories:
-    """The paths of directories below ``top``, which is the empty path. Each is looked up once.
+    """Resolves and caches the paths of directories below ``top``, whose own path is empty.
 
-    ``snapshot``: the number of the snapshot in which to look; inodes have the numbers that they
-    have outside of it.
+    ``snapshot``: the number of the snapshot to search. Inode numbers are those of the live tree.
     """
 
     def __init__(self, leader_client: RequestSender, top: int, snapshot: int = 0) -> None:
@@ -70,11 +70,11 @@ class Directories:
         self._top = top
         self._snapshot = snapshot
         self._names: dict[int, FoundName | None] = {top: None}
-        """The name of each directory that was looked for; None: it has none."""
+        """The entry of each directory that was looked up; None if it has none."""
         self._has_back_references = True
 
     async def paths(self, directories: Iterable[int]) -> dict[int, bytes]:
-        """The paths of those of the directories that exist, and are below the top."""
+        """Return the paths of the given directories, omitting those that are not below ``top``."""
         wanted = level = set(directories)
         while level := {one for one in level if one not in self._names}:
             found = await self._back_references(sorted(level))
@@ -98,7 +98,8 @@ class Directories:
         return found
 
     def _path(self, directory: int) -> bytes | None:
-        """Names that were found while directories were moved may lead in a circle."""
+        """Build the path of a directory from the cached entries; None if it is unreachable. Entries
+        that were read during concurrent renames may form a cycle."""
         names: dict[int, bytes] = {}
         while directory != self._top:
             found = self._names[directory]
@@ -128,7 +129,7 @@ class Directories:
         return found if self._has_back_references else None
 
     async def _find(self, wanted: list[int]) -> list[FoundName]:
-        """This goes through all names in the file system."""
+        """Find the entries of inodes by scanning all directory entries of the file system."""
         found: list[FoundName] = []
         directory, name, end = 0, b"", False
         while not end:
@@ -139,8 +140,8 @@ class Directories:
         return found
 
     async def _names_in_parents(self, directories: list[int]) -> list[FoundName]:
-        """The names of directories, but for those that were moved or removed meanwhile. Each parent
-        is searched once, for all that are in it."""
+        """Find the entries of directories by scanning each parent once. Directories that are moved
+        or removed concurrently are omitted."""
         found: list[FoundName] = []
         searches = await self._searches(directories)
         while searches:
@@ -155,7 +156,8 @@ class Directories:
         return found
 
     async def _searches(self, directories: list[int]) -> list[FindNames]:
-        """The first request for each parent: it looks at no more names than are in there."""
+        """Build the first search request for each parent, limited to the parent's number of
+        entries."""
         snapshot = self._snapshot
         asked = [Lookup(inode_in(snapshot, one) if snapshot else one, b"..") for one in directories]
         entries = await ask_each(self._leader_client, asked)
@@ -179,7 +181,7 @@ def _parts(inodes: list[int]) -> list[list[int]]:
 
 
 def _take_some(searches: list[FindNames]) -> list[FindNames]:
-    """Remove as many as the leader may do at once: together they are no more work than one."""
+    """Pop a batch of searches whose combined work does not exceed the limit of a single search."""
     taken = [searches.pop()]
     left = NAMES_LOOKED_AT_MAX - taken[0].count_max
     while searches and searches[-1].count_max <= left:

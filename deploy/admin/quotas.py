@@ -18,8 +18,8 @@ ID_END = (1 << 32) - 1
 class QuotaReport(msgspec.Struct):
     """One user or group, as ``list --json`` prints it.
 
-    ``kind`` is "user" or "group". ``name`` is empty when this machine has none for the id. A limit
-    of 0 is none.
+    ``kind`` is "user" or "group". ``name`` is empty if this machine has no name for the id. A limit
+    of 0 means unlimited.
     """
 
     kind: str
@@ -31,7 +31,7 @@ class QuotaReport(msgspec.Struct):
     inodes_max: int
 
     def as_builtins(self) -> Any:
-        """For JSON."""
+        """Convert to JSON-compatible values."""
         return msgspec.to_builtins(self)
 
 

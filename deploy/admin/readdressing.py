@@ -1,8 +1,9 @@
-"""Changing the addresses of machines: ``tidefs cluster readdress``.
+"""Changes the addresses of machines, for ``tidefs cluster readdress``.
 
-A metaserver with a new address still reaches the others, and they answer on its connections; then
-the leader records the address. If a majority has moved, the members need each other's new addresses
-to elect a leader at all: these are stored with the remembered members. Each step can be repeated.
+A metaserver with a new address can still connect to the other members, which reply on its
+connections; the leader then records the address. If a majority has moved, the members need each
+other's new addresses to elect a leader at all, so these are stored with the remembered members.
+Every step is idempotent.
 """
 
 import re
@@ -32,9 +33,9 @@ _CHANGE = re.compile(rf"(?:({_HOST})=)?({_HOST})")
 
 
 def readdress(target: Target, words: Sequence[str], timeout_ms: int) -> tuple[list[str], bool]:
-    """Apply changes, each ``NEW`` for this machine or ``OLD=NEW`` for any.
+    """Apply address changes: ``NEW`` for this machine, or ``OLD=NEW`` for any machine.
 
-    Returns sentences about what was done, and whether the group has recorded the addresses.
+    Returns the result messages, and whether the group has recorded the addresses.
     """
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
@@ -62,7 +63,7 @@ def readdress(target: Target, words: Sequence[str], timeout_ms: int) -> tuple[li
 
 
 def _parse(cluster: Cluster, words: Sequence[str]) -> dict[str, str]:
-    """The new hosts by the old ones. Failure(USAGE)."""
+    """Parse the changes into a map from old to new host. Failure(USAGE) if they are invalid."""
     if not cluster.file.address:
         raise Failure(
             Exit.USAGE,
@@ -122,7 +123,8 @@ def _wait_leader(target: Target, changes: Mapping[str, str]) -> GroupView:
 
 
 def _new_places(cluster: Cluster, view: GroupView, changes: Mapping[str, str]) -> list[ServerPlace]:
-    """All voters. The leader reports its own new address even if the log has the old one."""
+    """Return the new addresses of all voters. None is omitted, because the leader reports its own
+    new address even if the log has the old one."""
     now = configuration_of(view)
     local = {member.server: cluster.place(member) for member in cluster.file.members}
     return [

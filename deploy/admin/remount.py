@@ -50,7 +50,8 @@ def remount(mount_point: str, words: Sequence[str], *, check_only: bool = False)
 
 
 def _check_may_write(mount: mountinfo.Mount) -> None:
-    """Failure(USAGE) when the servers would refuse each change."""
+    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, or has read-only
+    access."""
     if snapshot := snapshot_shown(mount.point):
         raise Failure(
             Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"

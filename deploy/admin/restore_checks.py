@@ -1,4 +1,4 @@
-"""Finds what would stop a restore halfway, before anything is changed."""
+"""Detects obstacles to a snapshot restore before anything is changed."""
 
 import os
 import stat
@@ -16,7 +16,7 @@ from .restoring import Difference, status_of
 
 
 class RestoreChecks:
-    """For one directory and its snapshot. ``volumes``: the roots of all other volumes."""
+    """The checks for restoring one directory. ``volumes``: the roots of all other volumes."""
 
     def __init__(self, source: Path, target: Path, volumes: Collection[int]) -> None:
         self._source = source
@@ -29,10 +29,10 @@ class RestoreChecks:
         self._new_bytes = 0
         self._new_inodes = 0
         self._replaces = False
-        """A file that is replaced exists twice for a moment."""
+        """Whether any file is replaced, which briefly needs an additional inode."""
 
     def check(self, differences: list[Difference]) -> None:
-        """Failure names the obstacles, and the remedy."""
+        """Raise a Failure that names the obstacles and the remedy, if there are any."""
         self._examine(differences)
         if self._with_snapshots:
             raise _refusal(
@@ -52,14 +52,14 @@ class RestoreChecks:
         if self._forbidden:
             raise _refusal(
                 Exit.LACKING,
-                "the restore would change what belongs to other users or groups, or is unreadable:"
-                f" {snapshots.some(self._forbidden)}",
+                "the restore would change files that belong to other users or groups, or are"
+                f" unreadable: {snapshots.some(self._forbidden)}",
                 f"ask root to restore it, or copy single files out of {self._source}",
             )
         self._check_space()
 
     def _examine(self, differences: list[Difference]) -> None:
-        absent: set[Path] = set()  # not directories now, so nothing is below them
+        absent: set[Path] = set()  # not directories in the live tree, so they have no entries
         counted: set[int] = set()
         for path, then in differences:
             target = self._target / path
@@ -83,7 +83,7 @@ class RestoreChecks:
                 self._replaces |= now is not None
 
     def _may_create(self, then: os.stat_result, now: os.stat_result | None) -> bool:
-        """Whether the caller can give something the owner and the group that it had."""
+        """Whether the caller can restore the owner and group of an inode."""
         if self._uid == SUPERUSER:
             return True
         if now is not None and stat.S_ISDIR(now.st_mode) and stat.S_ISDIR(then.st_mode):
@@ -92,7 +92,8 @@ class RestoreChecks:
         return then.st_uid == self._uid and then.st_gid in self._groups
 
     def _examine_removal(self, path: Path) -> bool:
-        """Whether the path will be gone: other volumes stay, with the directories above them."""
+        """Check the removal of a path, and return whether it is possible. Other volumes and their
+        ancestor directories are not removed."""
         status = path.lstat()
         if not stat.S_ISDIR(status.st_mode):
             return True
@@ -112,7 +113,7 @@ class RestoreChecks:
         return os.access(directory, os.W_OK | os.X_OK) and not status.st_mode & stat.S_ISVTX
 
     def _check_space(self) -> None:
-        """Files are copied before anything is removed."""
+        """Check the free space and inodes. Files are copied before anything is removed."""
         space = os.statvfs(self._target)
         free_bytes, inodes = space.f_bavail * space.f_frsize, self._new_inodes + self._replaces
         if self._new_bytes > free_bytes:

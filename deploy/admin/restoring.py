@@ -1,9 +1,9 @@
-"""Make a directory what it was at a snapshot, with plain file operations on the mount.
+"""Restores a directory tree from a snapshot, with ordinary file operations on the mount.
 
-What is the same is not touched. Files are copied by the servers (copy_file_range(2)), under another
-name first, so each one is the old or the new one at any moment. Only when everything is there, what
-is not in the snapshot is removed. Other volumes below the directory are in no snapshot of it, so
-they stay as they are, with the directories that lead to them.
+Unchanged files are not touched. The servers copy each file (copy_file_range(2)) under a temporary
+name, so that every file is always either the old or the new version. Entries that are not in the
+snapshot are removed only after everything else is restored. Nested volumes are not part of the
+snapshot, so they and their ancestor directories are preserved.
 """
 
 import filecmp
@@ -20,55 +20,55 @@ from ...fs.snapshot_inodes import NAME, split
 from ..exits import Exit, Failure
 
 UNFINISHED = ".being-restored-"
-"""Files have such a name until they are complete."""
+"""The name prefix of a file until its copy is complete."""
 _PIECE_BYTES = 64 << 20
 
 
 class Difference(NamedTuple):
-    """Something to restore: ``path`` within the directory."""
+    """An entry to restore: its path relative to the directory, and its status in the snapshot."""
 
     path: Path
     status: os.stat_result
 
 
 class Restoring:
-    """One directory, and its snapshot."""
+    """The restore of one directory from one snapshot."""
 
     def __init__(
         self, source: Path, target: Path, volumes: Collection[int], told: Callable[[int, int], None]
     ) -> None:
-        """``volumes``: the roots of all others. ``told`` is given how many files and bytes are
-        restored so far."""
+        """``volumes``: the roots of all other volumes. ``told`` is called with the numbers of files
+        and bytes restored so far."""
         self._source = source
         self._target = target.resolve()
         self._volumes = volumes
         self._told = told
         self._links: dict[int, Path] = {}
-        """By inode, where a file with several names was restored."""
+        """The restored path of each file with hard links, by inode."""
 
     def differences(self) -> list[Difference]:
-        """What is not as in the snapshot, parents first."""
+        """Return the entries that differ from the snapshot, parents first."""
         found = [*self._compare(Path(), is_there=True)]
-        # A file with several names is restored under all of them, and that changes directories.
+        # A file with hard links is restored under all its names, which changes their directories.
         inodes = {one.status.st_ino for one, is_same in found if not is_same}
         parents = {one.path.parent for one, _ in found if one.status.st_ino in inodes}
         return [one for one, _ in found if one.status.st_ino in inodes or one.path in parents]
 
     def restore(self, differences: list[Difference]) -> None:
-        """Bring all of that back, then remove what is not in the snapshot."""
+        """Restore the given entries, then remove the entries that are not in the snapshot."""
         copied = 0
         for count, one in enumerate(differences, 1):
             self._restore(one)
             copied += one.status.st_size if stat.S_ISREG(one.status.st_mode) else 0
             self._told(count, copied)
         self._remove_others(Path())
-        for one in reversed(differences):  # what was done in a directory has changed its times
+        for one in reversed(differences):  # restoring entries has changed the directory times
             if stat.S_ISDIR(one.status.st_mode):
                 self._set_attributes(self._source / one.path, self._target / one.path, one.status)
 
     def _compare(self, at: Path, *, is_there: bool) -> Iterator[tuple[Difference, bool]]:
-        """Everything in the snapshot, and whether it is the same. ``is_there``: its directory is
-        one in the present, too; it may be a symbolic link by now."""
+        """Yield each entry of the snapshot, and whether it is unchanged. ``is_there``: the parent
+        is also a directory in the live tree, where it may have become a symbolic link."""
         then = (self._source / at).lstat()
         now = status_of(self._target / at) if is_there else None
         if now is not None and now.st_ino in self._volumes:
@@ -122,7 +122,7 @@ class Restoring:
                 self._remove_others(at / name)
 
     def _remove(self, path: Path) -> None:
-        """As ``rm -r``, within the volume."""
+        """Remove a tree like ``rm -r``, without entering other volumes."""
         status = path.lstat()
         if not stat.S_ISDIR(status.st_mode):
             path.unlink()
@@ -134,8 +134,8 @@ class Restoring:
                 path.rmdir()
 
     def _set_attributes(self, source: Path, target: Path, status: os.stat_result) -> None:
-        """An ordinary user needs write permission for ``user.`` attributes, so the access list
-        and the mode come after these."""
+        """Copy the owner, extended attributes, mode and times. The ACL and the mode are set after
+        the ``user.`` attributes, for which an ordinary user needs write permission."""
         os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
         if not stat.S_ISLNK(status.st_mode):
             wanted, there = _xattrs(source), _xattrs(target)
@@ -148,7 +148,7 @@ class Restoring:
 
 
 def _make_writable(directory: Path) -> None:
-    """Without root, even the owner cannot change the entries of a read-only directory."""
+    """Grant the owner write permission if needed: only root can change a read-only directory."""
     if not os.access(directory, os.W_OK | os.X_OK):
         directory.chmod(stat.S_IMODE(directory.lstat().st_mode) | stat.S_IRWXU)
 
@@ -161,8 +161,8 @@ def status_of(path: Path) -> os.stat_result | None:
 
 
 def _is_same(here: Path, there: Path) -> bool:
-    """Whether something is as in the snapshot. Every change of an inode sets its ctime; what was
-    restored has another one, and must be looked at."""
+    """Whether a live entry equals its snapshot version. An equal ctime proves that, because every
+    change sets it. A restored entry has a different ctime, and must be compared in full."""
     now, then = here.lstat(), there.lstat()
     inode = inode_of(then.st_ino)
     if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
@@ -177,7 +177,7 @@ def _is_same(here: Path, there: Path) -> bool:
 
 
 def _seen(status: os.stat_result) -> tuple[int, ...]:
-    """What must be equal, without a look at the content."""
+    """Return the attributes that must be equal before the contents are worth comparing."""
     size = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
     owner = status.st_uid, status.st_gid
     return (status.st_mode, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)
@@ -203,7 +203,7 @@ def _copy(source: Path, target: Path, status: os.stat_result) -> None:
 
 
 def snapshot_in(directory: Path, name: str) -> Path:
-    """Where a snapshot is. Failure: there is none of this name."""
+    """Return the path of a snapshot. Failure if there is no snapshot of this name."""
     path = directory / os.fsdecode(NAME) / name
     if name in ("", ".", "..") or "/" in name or not path.is_dir():
         raise Failure(

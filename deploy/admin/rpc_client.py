@@ -25,15 +25,15 @@ T = TypeVar("T")
 
 
 class Way(NamedTuple):
-    """How a command reaches a cluster: its id, and the directory with the identity for its ports.
-    None: the user may have one."""
+    """The parameters for connecting to a cluster: its id, and the identity directory for TLS. If
+    ``identity`` is None, the user's own identity is used, if any."""
 
     cluster: str = ANY_CLUSTER
     identity: Path | None = None
 
 
 class RpcClient:
-    """Connections to metaservers of one cluster, opened on first use and kept."""
+    """Connections to the metaservers of one cluster, opened on first use and then reused."""
 
     def __init__(self, nursery: trio.Nursery, way: Way) -> None:
         self._nursery = nursery
@@ -45,9 +45,9 @@ class RpcClient:
     async def ask(
         self, addresses: Sequence[str], request: Request[R], *, timeout_ms: int = ASK_TIMEOUT_MS
     ) -> R:
-        """Send a request to the server with these addresses, by the first that can be reached.
+        """Send a request to one server, at the first of its addresses that is reachable.
 
-        TideError: the server refused; or the error of the last address when none can be reached.
+        TideError: the server's refusal, or the error of the last address if none is reachable.
         """
         peer = await self._reach(addresses, min(timeout_ms, ASK_TIMEOUT_MS))
         return await peer.call(request, timeout_ms=timeout_ms)
@@ -104,7 +104,7 @@ async def _run(way: Way, work: Callable[[RpcClient], Awaitable[T]]) -> T:
         try:
             outcome = await work(RpcClient(nursery, way))
         except TideError as error:
-            outcome = error  # raised outside of the nursery, it is not in an exception group
+            outcome = error  # re-raised outside the nursery, to avoid an exception group
         nursery.cancel_scope.cancel()
     if isinstance(outcome, TideError):
         raise outcome

@@ -1,4 +1,4 @@
-"""Makes a ``coda`` mount send its log now, and waits for that with progress messages."""
+"""Makes a ``coda`` mount reintegrate its offline log now, and waits with progress messages."""
 
 from collections.abc import Callable
 
@@ -16,20 +16,20 @@ from .mount_client import MountClient
 POLL_S = 0.2
 REPORT_S = 2
 SILENT_S = 10
-"""So long a command waits for a server to answer."""
+"""How long a command waits for a server to answer."""
 BLOCKED_S = 30
-"""So long it waits while the mount reports an obstacle and no change leaves the log."""
+"""How long a command waits while the mount reports an obstacle and no change leaves the log."""
 STALLED_S = 30
-"""After so long without progress and without a known obstacle it names the possible causes."""
+"""After this long without progress or a known obstacle, the command lists the possible causes."""
 NAMES_SHOWN = 5
 NO_ACCESS = "this machine has no access any more"
-"""What the servers say after `tidefs access remove` (`fs/access/guard.py`)."""
+"""The error text of the servers after `tidefs access remove` (`fs/access/guard.py`)."""
 
 
 async def send_all(mount: MountClient, report: Callable[[str], None] = say) -> ConnectionStatus:
-    """Return when the log is empty and the mount is connected, if only weakly.
+    """Wait until the offline log is empty and the mount is at least weakly connected.
 
-    Failure(UNREACHABLE) says why that does not happen.
+    Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """
     status = await _flush(mount)
     progress = _Progress(status, report)
@@ -50,7 +50,7 @@ async def _flush(mount: MountClient) -> ConnectionStatus:
 
 
 class _Progress:
-    """Reports progress, and decides when to give up."""
+    """Reports progress, and decides when to stop waiting."""
 
     def __init__(self, first: ConnectionStatus, report: Callable[[str], None]) -> None:
         self._first = self._last = first
@@ -60,7 +60,7 @@ class _Progress:
         self._answered_at = self._advanced_at = self._unblocked_at = self._reported_at = now
 
     def check(self, point: str, status: ConnectionStatus) -> None:
-        """Failure if it makes no sense to wait any longer."""
+        """Report progress. Failure if no server answers, or an obstacle persists, for too long."""
         now = trio.current_time()
         if status.state != State.DISCONNECTED.value:
             self._answered_at = now
@@ -112,19 +112,20 @@ class _Progress:
 
 
 async def send_for_snapshot(mount: MountClient, directory: int) -> None:
-    """Send the log of a mount that reaches its servers, or Failure. Warn of synced writes below a
-    directory that are not published."""
+    """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
+    Warns about synced but unpublished writes below ``directory``."""
     try:
         paths = (await mount.ask(ListSyncedOpen(directory))).paths
     except TideError as error:
         if error.code is not Code.UNKNOWN_METHOD:
             raise
-        paths = []  # release 0.2 cannot tell
+        paths = []  # release 0.2 does not report them
     if paths:
         names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
         say(
-            f"warning: what was synced to files that are still open is not included: {names}"
-            f"{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o fsync=publish"
+            "warning: data that was synced to files that are still open is not included:"
+            f" {names}{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o"
+            " fsync=publish"
         )
     before = await mount.ask(GetConnection())
     if not before.changes or before.state == State.DISCONNECTED.value:

@@ -1,8 +1,8 @@
-"""Names of servers that are unique in a cluster of several machines. Pure.
+"""Assigns servers names that are unique across the machines of a cluster. Pure.
 
-A server in the directory of a command has its plain name, ``chunk-1``. Any other server is
-``HOST:chunk-1``; its name in its own directory is that of its Unix socket. A server that has no
-such name, or shares it with another one, is known by its id.
+A server in the command's cluster directory has its plain name, ``chunk-1``. Any other server is
+``HOST:chunk-1``, where the plain name is taken from its Unix socket. A server whose name is unknown
+or ambiguous is identified by its id.
 """
 
 import re
@@ -13,7 +13,7 @@ from ...fs.messages.places import ServerPlace
 from ..exits import Exit, Failure
 
 ID_PREFIX_MIN = 4
-"""With fewer digits, the beginning of an id would easily match another server."""
+"""A shorter id prefix could easily match the wrong server."""
 
 _SOCKET = re.compile(r"unix:.*/((?:meta|chunk)-\d+)\.sock", re.DOTALL)
 
@@ -24,12 +24,13 @@ def ip_host(address: str) -> str:
 
 
 def short_name(place: ServerPlace) -> str:
-    """The name of a server in its own directory; empty: not known."""
+    """Return the name of a server in its own cluster directory; empty if unknown."""
     return next((found[1] for one in place.addresses if (found := _SOCKET.fullmatch(one))), "")
 
 
 class ServerNames:
-    """The servers of one role. ``local``: the names in the directory of the command, by id."""
+    """The names of the servers of one role. ``local``: the names in the cluster directory, by
+    id."""
 
     def __init__(self, role: str, local: Mapping[int, str]) -> None:
         self._role = role
@@ -37,7 +38,7 @@ class ServerNames:
         self.places: dict[int, ServerPlace] = {}
 
     def learn(self, places: Iterable[ServerPlace]) -> None:
-        """Note where servers are."""
+        """Record the hosts and addresses of servers."""
         self.places |= {place.server: place for place in places}
 
     def label(self, server: int) -> str:
@@ -56,7 +57,7 @@ class ServerNames:
         return self.places[server].host if server in self.places else ""
 
     def in_text(self, text: str) -> str:
-        """Replace the ids in a sentence of a server by names."""
+        """Replace the server ids in a message by names."""
         for server in dict.fromkeys([*self._local, *self.places]):
             if label := self.label(server):
                 words = f"{self._role} {_id(server)}"
@@ -66,7 +67,7 @@ class ServerNames:
         return text
 
     def matching(self, word: str, known: Sequence[int]) -> list[int]:
-        """The servers with this name, on this host, or with an id that begins so."""
+        """Return the servers that match a name, a host or an id prefix."""
         servers = list(dict.fromkeys([*known, *self._local]))
         is_long = len(word) >= ID_PREFIX_MIN
         return (
@@ -77,7 +78,8 @@ class ServerNames:
         )
 
     def find(self, word: str, known: Sequence[int], unknown: str) -> int:
-        """The one server that ``word`` names. Failure(USAGE); ``unknown`` says there is none."""
+        """Return the one server that ``word`` names. Failure(USAGE) if it is ambiguous, or with the
+        text ``unknown`` if nothing matches."""
         found = self.matching(word, known)
         if len(found) == 1:
             return found[0]
@@ -85,7 +87,7 @@ class ServerNames:
             choice = ", ".join(self.name_of(one) for one in found)
             raise Failure(Exit.USAGE, f"{word} names several {self._role}s; choose: {choice}")
         there = ", ".join(self.name_of(one) for one in dict.fromkeys([*known, *self._local]))
-        why = "is the beginning of several ids" if found else unknown
+        why = "is a prefix of several ids" if found else unknown
         raise Failure(Exit.USAGE, f"{word} {why}; there are: {there}")
 
     def _hosts(self, server: int) -> list[str]:

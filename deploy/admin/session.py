@@ -26,14 +26,15 @@ T = TypeVar("T")
 
 
 class Session:
-    """Sends requests, including changes, to whichever metaserver leads."""
+    """Sends requests, including mutations, to the current leader."""
 
     def __init__(self, meta: MetaClient, network: ClientNetwork) -> None:
         self.network = network
         self._meta = meta
 
     async def ask(self, request: Request[R]) -> R:
-        """The reply. TideError: the leader refused, or nobody answered for LEADER_TIMEOUT_MS."""
+        """Send a request and return the reply. TideError if the leader refuses, or if no leader
+        answers for LEADER_TIMEOUT_MS."""
         return await self._meta.call(request)
 
 
@@ -68,7 +69,7 @@ async def _in_session(
             await meta.wait_linked(LEADER_TIMEOUT_MS)
             outcome = await work(Session(meta, network))
         except (TideError, Failure) as error:
-            outcome = error  # raised outside of the nursery, it is not in an exception group
+            outcome = error  # re-raised outside the nursery, to avoid an exception group
         with trio.CancelScope(shield=True):
             await meta.close()
         nursery.cancel_scope.cancel()

@@ -18,7 +18,8 @@ class Listing(NamedTuple):
 
 
 async def of_cluster(leader: RequestSender) -> tuple[Listing, dict[int, str]]:
-    """Everything, and the path of each directory that can be reached from the root."""
+    """Return all snapshots and schedules, and the paths of their directories that are reachable
+    from the root."""
     try:
         found = Listing(await _snapshots(leader), await _schedules(leader))
     except TideError as error:
@@ -32,7 +33,7 @@ async def of_cluster(leader: RequestSender) -> tuple[Listing, dict[int, str]]:
 
 
 async def without_space(leader: RequestSender, directory: int) -> Listing:
-    """What metaservers of release 0.2 know of one directory, or of all (0)."""
+    """List one directory, or all (0), on metaservers of release 0.2, which do not report space."""
     found = await leader.ask(ListSnapshots(directory))
     return Listing(
         [ListedSnapshot(one, None) for one in found.snapshots],
@@ -41,7 +42,7 @@ async def without_space(leader: RequestSender, directory: int) -> Listing:
 
 
 def without_problem(schedule: Schedule) -> ScheduleState:
-    """Metaservers of release 0.2 do not report the problems of schedules."""
+    """Convert a schedule from metaservers of release 0.2, which do not report its problems."""
     return ScheduleState(schedule.directory, schedule.hourly, schedule.daily, "")
 
 

@@ -1,4 +1,4 @@
-"""Requests about snapshots through the attributes of a directory: the way of ordinary users.
+"""Relays the snapshot requests of unprivileged users through extended attributes of a directory.
 
 `client/vfs/snapshot_xattrs.py` describes the attributes.
 """
@@ -34,7 +34,7 @@ _REASONS = {
 
 
 def change(directory: Path, request: Request[R]) -> R:
-    """The reply of the leader. The mount fills in the inode and the user."""
+    """Relay a mutation and return the leader's reply. The mount fills in the inode and the user."""
     name = REQUEST_XATTR + RealRandomness().bytes(16).hex().encode()
     with _explained(directory):
         os.getxattr(directory, name)  # a mount of an earlier release would store the attribute

@@ -56,7 +56,7 @@ NAMES_TOLD = 20
 
 
 class Place(NamedTuple):
-    """A directory in a mount."""
+    """A directory whose snapshots are managed, with the SOURCE of its cluster and its mount."""
 
     path: Path
     source: str
@@ -65,24 +65,24 @@ class Place(NamedTuple):
 
     @property
     def is_relayed(self) -> bool:
-        """Whether requests go through the mount, with the identity of the caller. Root and the user
-        who has mounted have the credentials of the mount, and ask the leader themselves."""
+        """Whether requests are relayed through the mount, with the identity of the caller. Root and
+        the owner of the mount have its credentials, and contact the leader directly."""
         return self.mount is not None and os.geteuid() not in (SUPERUSER, self.mount.owner)
 
     def ask(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Ask the leader of its cluster."""
+        """Run ``work`` in a session with the leader of the directory's cluster."""
         from .session import in_session  # noqa: PLC0415 - slow to import: see ``create``
         from .target import Target  # noqa: PLC0415
 
         return in_session(Target(self.source), work)
 
     def within(self, name: str) -> Path:
-        """Where a snapshot of it can be read."""
+        """Return the path at which the snapshot ``name`` of the directory can be read."""
         return self.path / os.fsdecode(NAME) / name
 
 
 def place_of(path: Path) -> Place:
-    """Failure: it is no directory in a mount, or in a snapshot."""
+    """Resolve a path. Failure unless it is a live directory in a mount."""
     point, _ = mount_of(str(path))
     mount = mountinfo.mount_at(point)
     try:
@@ -100,7 +100,7 @@ def place_of(path: Path) -> Place:
 
 
 def place_of_source(source: str) -> Place:
-    """A directory in a mount, or the top directory of a cluster that is not mounted."""
+    """Resolve a directory in a mount, or the SOURCE of a cluster, which stands for its root."""
     point, mount = mountinfo.find(source)
     while mount is None and point != "/":
         point = os.path.dirname(point)
@@ -120,12 +120,13 @@ def place_of_source(source: str) -> Place:
 
 
 def new_name() -> str:
-    """The name of a snapshot that gets none."""
+    """Return the default name of a new snapshot."""
     return time.strftime("%Y-%m-%dT%H.%M.%S")
 
 
 def _send_local_work(place: Place, point: str) -> None:
-    """Send the synced work of a ``coda`` mount, or say what the snapshot will lack."""
+    """Reintegrate the synced work of a ``coda`` mount, or warn about what the snapshot will
+    lack."""
     stats = stats_of(point)
     if "connection" not in stats:
         return
@@ -149,11 +150,13 @@ def _send_local_work(place: Place, point: str) -> None:
 
 
 def create(place: Place, name: str) -> None:
-    """Make a snapshot. It has all that programs on any mount were told is done.
+    """Create a snapshot, which includes every change that was acknowledged to a program on any
+    mount.
 
-    The process of the mount is connected to the leader already, so it is asked first: that saves
-    most of the time of the command. If that fails for any reason, the leader is asked from here.
-    The nonce makes one snapshot of both requests.
+    The request goes to the mount process first: that process is already connected to the leader,
+    which saves most of the run time of the command. If that fails for any reason, the command
+    contacts the leader itself. Both requests carry the same nonce, so at most one snapshot is
+    created.
     """
     point = None if place.mount is None else mount_of(str(place.path))[0]
     if point is not None:
@@ -183,7 +186,7 @@ def listed(place: Place) -> Snapshots:
 
 
 def with_space(place: Place) -> Listing:
-    """The same, with the space of each snapshot and the problem of the schedule."""
+    """List the snapshots of a directory with their space, and its schedule with any problem."""
 
     async def work(session: Session) -> Listing:
         try:
@@ -211,7 +214,7 @@ def _joined(pages: list[SnapshotPage]) -> Listing:
 
 
 def other_volumes(place: Place) -> set[int]:
-    """The roots of all volumes, but for the directory itself."""
+    """Return the roots of all volumes, except the directory itself."""
     if place.is_relayed:
         return {*snapshot_relay.volume_roots(place.path)} - {place.inode}
     found = place.ask(lambda session: session.ask(ListVolumes()))
@@ -238,7 +241,8 @@ def keep(place: Place, hourly: int | None, daily: int | None) -> ScheduleSet:
 
 
 def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
-    """Metaservers of release 0.2 also delete the snapshots of a kind that is not scheduled."""
+    """Count the snapshots that release 0.2 deletes: it also deletes those of an unscheduled
+    kind."""
     if not (schedule.hourly or schedule.daily):
         return 0
     kinds = (rb"hourly-[\d-]{10}T\d\dZ", schedule.hourly), (rb"daily-[\d-]{10}Z", schedule.daily)
@@ -249,7 +253,7 @@ def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
 
 
 def remove(place: Place, names: list[str]) -> None:
-    """Remove snapshots. Failure names those that do not exist."""
+    """Remove snapshots. Failure, with their names, if some do not exist."""
     found = [one.name for one in listed(place).snapshots]
     there = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
     if missing := [name for name in names if name not in there]:
@@ -274,13 +278,13 @@ def remove(place: Place, names: list[str]) -> None:
 
 
 def some(names: list[str]) -> str:
-    """The first names of a list, for a message."""
+    """Format the first NAMES_TOLD names of a list for a message."""
     more = f" and {len(names) - NAMES_TOLD:,} more" if len(names) > NAMES_TOLD else ""
     return ", ".join(map(on_one_line, names[:NAMES_TOLD])) + more
 
 
 def check_owner(place: Place) -> None:
-    """Failure if the leader would refuse changes: for commands that prepare them at length."""
+    """Failure if the leader would refuse changes by this user. Lets long commands fail early."""
     if place.is_relayed and place.path.stat().st_uid != os.geteuid():
         raise _not_owner(place)
 
@@ -293,7 +297,7 @@ def _encoded(name: str) -> bytes:
 
 
 def _change(place: Place, request: Request[R], earlier: Callable[[Session], Awaitable[R]]) -> R:
-    """``earlier``: the same change for metaservers of release 0.2."""
+    """Send a mutation. ``earlier`` applies the same change on metaservers of release 0.2."""
     with _as_owner(place):
         if place.is_relayed:
             return snapshot_relay.change(place.path, request)
@@ -317,12 +321,12 @@ def _ask_about_directory(place: Place, work: Callable[[Session], Awaitable[T]]) 
     except TideError as error:
         if error.code is not Code.STALE_HANDLE or place.mount is None:
             raise
-    sync(place.path)  # the servers do not know it yet
+    sync(place.path)  # the directory may be only in the write-back log
     return place.ask(work)
 
 
 def sync(directory: Path) -> None:
-    """Return when the servers have the changes of a directory."""
+    """Wait until the changes of a directory have reached the servers."""
     opened = os.open(directory, os.O_DIRECTORY)
     try:
         os.fsync(opened)

@@ -17,7 +17,7 @@ VERIFY_PAUSE_MS = 200
 
 
 class Verification(msgspec.Struct):
-    """The result. ``agree`` None: the states could not be compared."""
+    """The result of a comparison. ``agree`` is None if the states could not be compared."""
 
     agree: bool | None
     sentence: str
@@ -44,10 +44,10 @@ class _Compared(NamedTuple):
 
 
 async def compare(target: Target, observer: GroupObserver, view: GroupView) -> Verification:
-    """Ask for checksums of the state until all running members have sent one for the same index.
+    """Request state checksums until all running members have reported one for the same log index.
 
-    A difference at one index is reported at once. If the state keeps changing meanwhile, the result
-    is that it could not be compared.
+    A difference at one index is reported immediately. If the state changes too often, the result is
+    that the states could not be compared.
     """
     members = [
         one
@@ -102,12 +102,13 @@ def _verdict(
             for server, digest in compared.by_index[index].items()
         )
         return False, (
-            f"the states differ after record {index:,}: {states}. This is a bug in TideFS or a"
-            " hardware fault: keep all folders, and replace the member that differs from the others"
+            f"the states differ after log entry {index:,}: {states}. This is a bug in TideFS or a"
+            " hardware fault: preserve all data directories, and replace the member that differs"
+            " from the others"
         )
     if (index := compared.agree(servers)) is not None:
         members = count(len(servers), "member")
-        return True, f"the states of {members} are the same after record {index:,}"
+        return True, f"the states of {members} are the same after log entry {index:,}"
     if errors:
         whys = "; ".join(f"{target.name_of(server)}: {why}" for server, why in errors.items())
         return None, f"the states were not compared: {whys}"

@@ -24,7 +24,7 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 def waiting_for(view: GroupView) -> str:
-    """What a group without a leader waits for."""
+    """Describe what a group without a leader is waiting for."""
     absent = [
         next((address for address in one.addresses if address.startswith("tcp:")), one.id)
         for one in view.members
@@ -87,7 +87,8 @@ def _log(text: str) -> None:
 
 
 class _LeaderWatch(threading.Thread):
-    """Keeps ``summary`` current. A thread, so that an unreachable machine delays no restart."""
+    """Keeps ``summary`` current. It runs in a thread, so that an unreachable machine delays no
+    restart."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         super().__init__(name="leader watch", daemon=True)
@@ -99,11 +100,12 @@ class _LeaderWatch(threading.Thread):
             try:
                 run_with_client(way_to(self._supervisor.cluster), self._watch)
             except (Failure, TideError, OSError) as error:
-                self.summary = f"the metaservers cannot be asked: {error}"
+                self.summary = f"the metaservers cannot be queried: {error}"
             trio.run(trio.sleep, LEADER_CHECK_MS / 1000)
 
     async def _watch(self, client: RpcClient) -> None:
-        """Return when the configuration has changed, or when a new client may fare better."""
+        """Poll the leader. Returns if the configuration changes or the leader is lost, so that the
+        caller reconnects."""
         cluster = self._supervisor.cluster
         observer = observer_of(cluster, client)
         while self._supervisor.cluster.file == cluster.file:

@@ -1,4 +1,4 @@
-"""The cluster that a command is about, and the names of its members."""
+"""Resolves the SOURCE of a command to a cluster, and names the servers of that cluster."""
 
 import os
 import re
@@ -47,11 +47,11 @@ class Target:
 
     @property
     def way(self) -> Way:
-        """How a command reaches the cluster."""
+        """The parameters for connecting to the cluster."""
         return Way(identity=self._identity) if self.cluster is None else way_to(self.cluster)
 
     def memory(self) -> MemberMemory | None:
-        """Where the members are remembered; None: the cluster has no certificate authority."""
+        """Return the store of remembered members; None if the cluster is unsecured."""
         return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
 
     def metaserver_addresses(self) -> list[str]:
@@ -75,17 +75,17 @@ class Target:
         return observer
 
     def learn_servers(self, status: Status) -> None:
-        """Note the hosts and addresses of all servers, which their names consist of."""
+        """Record the hosts and addresses of all servers, from which their names are derived."""
         for one in status.servers:
             if one.role in self._places:
                 self.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
 
     def learn(self, role: str, places: Iterable[ServerPlace]) -> None:
-        """Note the hosts and addresses of servers with a role."""
+        """Record the hosts and addresses of servers with one role."""
         self._places[role] |= {place.server: place for place in places}
 
     def servers(self, role: str) -> ServerNames:
-        """The names of the servers with a role, as far as they were learned."""
+        """Return the names of the known servers with one role."""
         local = [] if self.cluster is None else self.cluster.file.of(role)
         names = ServerNames(role, {member.server: member.name for member in local})
         names.learn(self._places[role].values())
@@ -104,26 +104,26 @@ class Target:
         return {member.server: member.name for member in self.cluster.file.of(METASERVER)}
 
     def with_names(self, text: str) -> str:
-        """Replace the ids in a sentence by names."""
+        """Replace the server ids in a message by names."""
         return self.servers(METASERVER).in_text(self.servers(CHUNKSERVER).in_text(text))
 
     def find(self, word: str, known: Sequence[int]) -> int:
-        """The id of the metaserver with this name, host, id, or beginning of an id.
+        """Resolve a name, host, id or id prefix to a metaserver id.
 
-        Failure(USAGE) when there is none, or more than one.
+        Failure(USAGE) if it is unknown or ambiguous.
         """
         return self.servers(METASERVER).find(word, known, "is not a metaserver of this group")
 
 
 def _source_of_mount(point: str) -> str:
-    """The SOURCE of the TideFS mount on a path; empty: there is none. The mount is not accessed,
-    because it waits while its servers are down."""
+    """Return the SOURCE of the TideFS mount on ``point``; empty if there is none. The mount is not
+    accessed, because it blocks while its servers are down."""
     mount = mountinfo.mount_at(os.path.abspath(point)) if point else None
     return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.ours else ""
 
 
 def with_names(cluster: Cluster, text: str) -> str:
-    """Replace the ids in a sentence of a server by the names of the members."""
+    """Replace the ids of local servers in a message by their names."""
     for member in cluster.file.members:
         words = rf"{member.role} {server_name(ServerId(member.server))}( on {HOST})?"
         text = re.sub(words, member.name, text)
@@ -141,7 +141,7 @@ def remembered_with(identity: Path | None) -> list[str]:
 
 
 def way_to(cluster: Cluster) -> Way:
-    """How a command reaches a cluster in a directory."""
+    """Return the parameters for connecting to the cluster of a cluster directory."""
     return Way(cluster.file.cluster, cluster.identity)
 
 

@@ -1,4 +1,4 @@
-"""What the trash has at and below a path, read through a mount with the rights of the user."""
+"""Searches the trash at and below a path, through a mount and with the user's permissions."""
 
 import errno
 import os
@@ -18,7 +18,7 @@ _GONE = (errno.ENOENT, errno.ESTALE)
 
 
 class Item(NamedTuple):
-    """One name in the trash. ``original``: its path before the deletion. ``parent``: the item of
+    """One entry in the trash. ``original``: its path before the deletion. ``parent``: the item of
     its directory."""
 
     path: Path
@@ -30,9 +30,9 @@ class Item(NamedTuple):
 class Found(NamedTuple):
     """The result of a search.
 
-    ``items``: those at and below the path, each directory before its entries, older hours first.
-    ``denied``: directories that the user may not list. ``unindexed``: the same path in hours that
-    cluster version 2 has written.
+    ``items``: the entries at and below the path, each directory before its entries, older hours
+    first. ``denied``: directories that the user may not list. ``unindexed``: matches in hourly
+    directories that cluster version 2 wrote, which have no index.
     """
 
     items: list[Item]
@@ -41,7 +41,7 @@ class Found(NamedTuple):
 
 
 def resolved(path: Path) -> Path:
-    """The absolute path without symbolic links above its last name. It need not exist."""
+    """Return the absolute path, with symbolic links in its parent resolved. It need not exist."""
     try:
         path = Path(os.path.abspath(path))
     except FileNotFoundError:  # the working directory itself was deleted
@@ -50,7 +50,8 @@ def resolved(path: Path) -> Path:
 
 
 def search(path: Path, progress: Callable[[int], None]) -> Found:
-    """Everything in the trash at and below a resolved path. Failure: it is not in a mount."""
+    """Find all trash entries at and below a resolved path. Failure if the path is not in a
+    mount."""
     found = Found([], [], [])
     top = _top_above(path)
     if top is None:
@@ -76,7 +77,7 @@ def search(path: Path, progress: Callable[[int], None]) -> Found:
 
 
 def _top_above(path: Path) -> Path | None:
-    """The top directory of the trash of the volume that contains a path; None: it is empty."""
+    """Return the trash root of the volume that contains a path; None if the trash is empty."""
     existing = next(one for one in (path, *path.parents) if one.is_dir() and not one.is_symlink())
     point = Path(mount_of(str(existing))[0])
     check_connected(existing)
@@ -91,7 +92,7 @@ def _top_above(path: Path) -> Path | None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Have the mount send the changes that are still in its write-back log."""
+    """Sync a directory, so that the mount flushes its write-back log."""
     with suppress(PermissionError):
         descriptor = os.open(directory, os.O_DIRECTORY)
         try:
@@ -101,7 +102,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def is_trash(directory: Path) -> bool:
-    """Whether a directory is in the trash, or is its top."""
+    """Whether a directory is the trash root or lies below it."""
     try:
         os.getxattr(directory, INDEX_XATTR + b"0", follow_symlinks=False)
     except OSError as error:
@@ -145,7 +146,8 @@ def _named(directory: Item, name: str) -> list[Item]:
 
 
 def _directories_named(directory: Item, name: str) -> Iterator[Item]:
-    """The same in a directory that may be searched and not listed, such as /home with mode 711."""
+    """Probe for the versions of a subdirectory in a directory that is searchable but not readable,
+    such as /home with mode 711."""
     names = []
     for number in count(1):
         if not os.path.isdir(directory.path / f"{name}.~{number}~"):

@@ -1,9 +1,9 @@
 """Moves a deleted tree back from the trash, with rename(2) on the mount.
 
-One ``rm -r`` may be spread over several hours of the trash, and over several versions of a
-directory whose permissions changed meanwhile. The tree is taken to be the last *series* of
-deletions: those of one process, without a long pause between them. Lock files and journals that a
-program deleted just before stay in the trash: an old journal would roll a database back.
+One ``rm -r`` may span several hourly directories, and several versions of a directory whose
+permissions changed meanwhile. The tree to restore is the last *series* of deletions: those of one
+process, without a long pause between them. Lock files and journals that a program deleted just
+before stay in the trash, because an old journal would roll a database back.
 """
 
 import errno
@@ -20,12 +20,13 @@ from .restoring import UNFINISHED
 from .trash import Item, is_trash, sync_directory
 
 PAUSE_MAX_S = 30
-"""Longer than a failover, during which an ``rm -r`` stands still."""
+"""Longer than a failover, during which an ``rm -r`` blocks."""
 
 
 def select(items: Sequence[Item], path: Path, *, within_s: float | None) -> list[Item]:
-    """The deleted names to restore at and below ``path``, each directory before its entries.
-    ``within_s``: instead of the last series, all from so long before the last deletion on."""
+    """Select the deleted entries to restore at and below ``path``, each directory before its
+    entries. ``within_s``: select all deletions within this time before the last one, instead of the
+    last series."""
     deleted = [
         one
         for one in items
@@ -56,8 +57,8 @@ def _within(deleted: list[Item], seconds: float) -> list[Item]:
 
 
 def _last_series(deleted: list[Item]) -> list[Item]:
-    """After ``rm DIR/*; rmdir DIR`` the series includes the process that deleted the files. Without
-    process ids, as for deletions made offline, only the pause counts."""
+    """Return the last series of deletions. After ``rm DIR/*; rmdir DIR``, it includes the process
+    that deleted the files. Without process ids, as for offline deletions, only the pause counts."""
     series, processes, has_files = [deleted[-1]], set(), False
     for one in reversed(deleted):
         if series[-1].entry.deleted_ns - one.entry.deleted_ns > PAUSE_MAX_S * 10**9:
@@ -71,7 +72,7 @@ def _last_series(deleted: list[Item]) -> list[Item]:
 
 
 def _above(item: Item) -> Iterator[Item]:
-    """The directories above an item, from its parent up to its hour."""
+    """Yield the ancestors of an item, from its parent up to its hourly directory."""
     while item.parent is not None:
         item = item.parent
         yield item
@@ -86,8 +87,9 @@ def _is_virtual(path: Path) -> bool:
 
 
 def create_real_trash(chosen: Sequence[Item]) -> bool:
-    """Create the user's own ``.trash`` if it is to be restored where the trash has that name.
-    True: the trash has its other name now, so the paths of all items are outdated."""
+    """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
+    name. Returns True if so: the trash then appears under its alias, and the paths of all items are
+    stale."""
     for item in (above for one in chosen for above in (one, *_above(one))):
         if item.entry.is_directory and _is_virtual(target := item.original):
             target.chmod(0o700)
@@ -106,9 +108,12 @@ def _copy_attributes(source: Path, target: Path) -> None:
 
 
 class TreeRestoring:
-    """Restores selected items. ``restored``: how many are back. ``conflicts``: paths that exist,
-    and whose items stay in the trash. ``refused``: paths for which the user lacks a permission.
-    ``copies``: the files that could only be copied, by their inode in the trash."""
+    """Restores selected items.
+
+    ``restored``: the number of restored items. ``conflicts``: target paths that already exist,
+    whose items stay in the trash. ``refused``: paths for which the user lacks permission.
+    ``copies``: the files that had to be copied, by their inode in the trash.
+    """
 
     def __init__(
         self,
@@ -118,7 +123,7 @@ class TreeRestoring:
         target: Path,
         progress: Callable[[int], None],
     ) -> None:
-        """``items``: all at and below ``path``, which is restored as ``target``."""
+        """``items``: all trash entries at and below ``path``, which is restored as ``target``."""
         self.restored = 0
         self.conflicts: list[Path] = []
         self.refused: list[Path] = []
@@ -137,10 +142,10 @@ class TreeRestoring:
         self._sources = sorted(used.values(), key=lambda one: order.get(one.path, -1))
         self._created: set[Path] = set()
         self._moved: set[Path] = set()
-        """Directories that a rename has filled, and whose times are right."""
+        """Directories that were restored by a rename, and whose times are therefore correct."""
 
     def run(self) -> None:
-        """OSError: the items that are not restored yet stay in the trash."""
+        """Restore the selected items. After an OSError, the remaining items stay in the trash."""
         earliest = {one.original: one for one in reversed(self._sources)}
         times = {
             self._target_of(one): one.path.stat() for one in earliest.values() if self._is_in(one)
@@ -154,7 +159,7 @@ class TreeRestoring:
             self._progress(self.restored)
         for directory in self._created - self._moved:
             if (status := times.get(directory)) is not None:
-                with suppress(PermissionError):  # only the owner may
+                with suppress(PermissionError):  # only the owner may set times
                     os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
         for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
             if self._is_in(source):
@@ -170,7 +175,8 @@ class TreeRestoring:
         return self._target / item.original.relative_to(self._path)
 
     def _make_parents(self, item: Item) -> bool:
-        """Create the missing directories above an item; False if another name is in the way."""
+        """Create the missing ancestors of an item. Returns False if an existing entry prevents
+        that."""
         missing = []
         for above in _above(item):
             target = self._target_of(above)
@@ -214,7 +220,8 @@ class TreeRestoring:
         self.restored += 1
 
     def _copy_file(self, source: Path, target: Path) -> None:
-        """As mv(1) does after EXDEV. The copy gets its name when it is complete."""
+        """Copy and then unlink a file, as mv(1) does after EXDEV. The copy is renamed when it is
+        complete."""
         status = source.lstat()
         copy = target.with_name(f"{UNFINISHED}{os.getpid()}")
         try:
@@ -235,13 +242,13 @@ class TreeRestoring:
         finally:
             copy.unlink(missing_ok=True)
         self.copies[status.st_ino] = target
-        sync_directory(target.parent)  # the trash has the only durable data until then
+        sync_directory(target.parent)  # until the sync, only the trash has the data durably
         source.unlink()
 
     def _move_tree(self, item: Item, target: Path) -> bool:
         """Restore a directory with one rename, if that moves only selected items."""
         below = [item]
-        for one in below:  # the list grows
+        for one in below:  # the list grows during the iteration
             below += [
                 entry
                 for entry in self._entries.get(one.path, ())

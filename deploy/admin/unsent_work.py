@@ -1,4 +1,4 @@
-"""The caches of this user with unsent work or conflicts, as commands show them."""
+"""Reports the caches of this user that hold unsent work or conflicts."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -17,7 +17,7 @@ def caches(cache_directory: str | None = None) -> list[Cache]:
 
 
 def _with_counts(cache: Cache) -> Cache:
-    """Ask the mount that uses a cache."""
+    """Update the counts of a cache from the mount that uses it, if any."""
     is_coda = cache.is_mounted and cache.directory.name.endswith(ALONE)
     mount = mount_at(cache.point) if is_coda else None
     status = None if mount is None else connection_of(mount)

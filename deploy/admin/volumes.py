@@ -1,4 +1,4 @@
-"""The operations of ``tidefs volume``: volumes are found by name, places by path."""
+"""The operations of ``tidefs volume``: volumes are specified by name, their locations by path."""
 
 import os
 from typing import Any
@@ -29,8 +29,9 @@ ROOT_MODE = 0o755
 class VolumeReport(msgspec.Struct):
     """One volume, as ``list --json`` prints it.
 
-    ``path`` is empty when the volume is in no directory, ``mode`` when it has none of its own. 0
-    means: no quota, or the number of copies of the cluster. ``removed``: it is being deleted.
+    ``path`` is empty if the volume is detached, ``mode`` if it has no mode of its own. A quota of 0
+    means unlimited; ``copies`` 0 means the replica count of the cluster. ``removed``: the volume is
+    being deleted.
     """
 
     name: str
@@ -44,18 +45,18 @@ class VolumeReport(msgspec.Struct):
     removed: bool
 
     def as_builtins(self) -> Any:
-        """For JSON."""
+        """Convert to JSON-compatible values."""
         return msgspec.to_builtins(self)
 
 
 async def reports(session: Session) -> list[VolumeReport]:
-    """All volumes; the first one has the root of the file system."""
+    """Report all volumes. The first one contains the root of the file system."""
     found = (await session.ask(ListVolumes())).volumes
     return [await _report(session, volume) for volume in found]
 
 
 async def create(session: Session, name: str, path: str | None, settings: Settings) -> VolumeReport:
-    """Create a volume at ``path``; None: in no directory."""
+    """Create a volume at ``path``, or a detached volume if ``path`` is None."""
     parent, entry = await _free_place(session, path)
     request = CreateVolume(name, parent, entry, ROOT_MODE, os.getuid(), os.getgid(), settings)
     try:
@@ -75,12 +76,12 @@ async def change(session: Session, name: str, settings: Settings) -> VolumeRepor
 
 
 async def set_trash(session: Session, name: str, seconds: int) -> None:
-    """Keep for so long what is deleted in a volume."""
+    """Set how long the trash of a volume retains deleted files."""
     await session.ask(SetTrash((await named(session, name)).root, seconds))
 
 
 async def mount(session: Session, name: str, path: str | None) -> VolumeReport:
-    """Move a volume to another path; None: to no directory."""
+    """Move a volume to another path, or detach it if ``path`` is None."""
     volume = await named(session, name)
     parent, entry = await _free_place(session, path)
     return await _report(session, await session.ask(MountVolume(volume.root, parent, entry)))
@@ -111,7 +112,7 @@ async def named(session: Session, name: str) -> Volume:
 
 
 async def _free_place(session: Session, path: str | None) -> tuple[int, bytes]:
-    """The directory and the name for a path that does not exist yet."""
+    """Return the parent inode and the entry name for a path, which must not exist yet."""
     if path is None:
         return 0, b""
     above, _, name = path.rstrip("/").rpartition("/")
@@ -154,7 +155,7 @@ async def _report(session: Session, volume: Volume) -> VolumeReport:
 
 
 async def _path(session: Session, volume: Volume) -> str:
-    """Where the volume is mounted; empty when that cannot be reached from the root."""
+    """Return the path of a volume; empty if it is not reachable from the root."""
     if volume.root == ROOT:
         return "/"
     above = await directory_path(session, volume.parent) if volume.parent else ""

@@ -1,1 +1,1 @@
-"""What `tidefs fsck` does: it has the servers look at everything, and waits for repairs."""
+"""The checks of `tidefs fsck`: they make the servers verify all state, and wait for repairs."""

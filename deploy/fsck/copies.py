@@ -1,7 +1,7 @@
-"""Whether each chunk has its copies, and no server has garbage for good.
+"""Checks that each chunk has its replicas, and that no server retains garbage.
 
-Chunks are written, copied and deleted meanwhile. So what looks wrong is looked at again until it is
-right, or was wrong for too long.
+Chunks are written, replicated and deleted during the check, so a suspect chunk is rechecked until
+it is correct or has been wrong for too long.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,35 +14,35 @@ from ..console import count
 from .progress import Progress
 
 LACKING_S = 15.0
-"""So long a copy may be missing while a write goes on without it."""
+"""How long a replica may be missing while a write continues without it."""
 GARBAGE_S = 60.0
-"""Garbage is deleted after a grace period of 24 s, a little at a time."""
+"""Garbage is deleted incrementally, after a grace period of 24 s."""
 LOOK_AGAIN_S = 1.0
 ASKED_AT_ONCE = 500
 REMEMBERED_MAX = 10_000
 
 
 def lacks(one: CopiesFound) -> bool:
-    """Whether there are fewer copies than wanted, even when all servers are up."""
+    """Whether a chunk is under-replicated even if all servers are up."""
     return one.good + one.away < one.wanted
 
 
 class CopyCheck:
-    """What was looked at and found so far."""
+    """The state of the replica check."""
 
     def __init__(self, leader: LeaderClient) -> None:
         self._leader = leader
         self.chunks = 0
         self.suspects: dict[int, CopiesFound] = {}
-        """What looked wrong, by handle."""
+        """The chunks that appear wrong, by handle."""
         self.rewritten: set[int] = set()
         """The inodes of files whose chunks are newer than the recovered metadata."""
         self.is_complete = True
-        """No: there were too many to remember."""
+        """False if the scan stopped because there were too many suspects."""
 
     async def look(self, chunks: int, say: Callable[[str], None]) -> None:
-        """Look at all chunks once. There are about so many."""
-        progress = Progress("comparing copies", lambda done: count(done, "chunk"), say)
+        """Scan all chunks once. ``chunks`` is their approximate number, for progress messages."""
+        progress = Progress("comparing replicas", lambda done: count(done, "chunk"), say)
         after, is_over = 0, False
         while not is_over:
             part = await self._leader.ask(CheckCopies(after, []))
@@ -56,7 +56,7 @@ class CopyCheck:
                 return
 
     async def confirm(self) -> None:
-        """Keep only what stays wrong."""
+        """Recheck the suspects until only persistent errors remain."""
         began = trio.current_time()
         while self.suspects:
             passed_s = trio.current_time() - began
@@ -71,7 +71,7 @@ class CopyCheck:
             await self.look_again(self.suspects)
 
     async def look_again(self, handles: Iterable[int]) -> None:
-        """Look at these chunks; the suspects among them are what is wrong at this moment."""
+        """Recheck the given chunks, and update the suspects to their current state."""
         some = list(handles)
         for start in range(0, len(some), ASKED_AT_ONCE):
             asked = some[start : start + ASKED_AT_ONCE]
@@ -82,5 +82,6 @@ class CopyCheck:
 
 
 def _is_suspect(one: CopiesFound) -> bool:
-    """Copies on servers that are down may be good: those servers are named instead."""
+    """Whether a chunk has missing, useless or excess replicas. Replicas on servers that are down
+    may be good, so those servers are reported instead."""
     return lacks(one) or bool(one.useless) or one.good > one.wanted

@@ -1,4 +1,4 @@
-"""Says how far a long check is, and how long it may still take."""
+"""Reports the progress and the estimated remaining time of a long check."""
 
 from collections.abc import Callable
 
@@ -10,17 +10,17 @@ SAY_EVERY_S = 5.0
 
 
 class Progress:
-    """That of one part of the check. Short ones say nothing."""
+    """The progress of one phase of a check. Short phases print nothing."""
 
     def __init__(self, what: str, show: Callable[[int], str], say: Callable[[str], None]) -> None:
-        """``show`` turns an amount of work into words."""
+        """``show`` formats an amount of work."""
         self._what = what
         self._show = show
         self._say = say
         self._began = self._said = trio.current_time()
 
     def at(self, done: int, total: int) -> None:
-        """So much of the ``total`` is done, which may grow meanwhile."""
+        """Record that ``done`` of ``total`` is complete. The total may grow during the phase."""
         now = trio.current_time()
         if now - self._said < SAY_EVERY_S:
             return

@@ -1,4 +1,4 @@
-"""``--read``: every chunkserver reads all its chunks, and says which blocks are damaged."""
+"""``--read``: makes every chunkserver read all its chunks, and collects the damaged blocks."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -13,7 +13,7 @@ from .progress import Progress
 
 READ_TIMEOUT_MS = 60_000
 TOLD_WITHIN_S = 10.0
-"""A chunkserver tells the leader what it has found, once it has read the whole chunk."""
+"""A chunkserver reports damage to the leader only after it has read the whole chunk."""
 ASK_AGAIN_S = 0.2
 
 
@@ -25,41 +25,43 @@ class Replica(NamedTuple):
 
 
 class Reading:
-    """What was read and found so far."""
+    """The state of the checksum verification."""
 
     def __init__(self, leader: LeaderClient) -> None:
         self._leader = leader
         self._known = -1
         self.damaged: dict[Replica, set[int]] = {}
-        """By replica, the offsets of its damaged blocks."""
+        """The offsets of the damaged blocks, by replica."""
         self.earlier: dict[Replica, set[int]] = {}
-        """The same for what was met since the last report, and is not damaged any more."""
+        """The offsets of blocks that were found damaged since the last report and are now intact,
+        by replica."""
         self.inodes: dict[int, int] = {}
-        """By damaged chunk, that of its file."""
+        """The inode of each damaged chunk, by handle."""
         self.unread: dict[Replica, str] = {}
         """Replicas that could not be read, and why."""
         self.failed: dict[int, TideError] = {}
-        """Servers that did not read everything."""
+        """The servers that did not finish reading, with the error."""
         self.complete: set[int] = set()
-        """Servers that did."""
+        """The servers that finished reading."""
         self.read_bytes = 0
 
     async def begin(self) -> None:
-        """What others find counts as well: a replica may be replaced before its turn to be read
-        comes."""
+        """Fetch the damage that was detected since the last report. It counts too, because a
+        replica may be replaced before this check reads it."""
         now = await self._leader.ask(ListDamage(-1))
         at = now.reported
         while at < now.number:
             part = await self._leader.ask(ListDamage(at))
             for server, handle, offset, inode in part.blocks:
-                if inode:  # otherwise its file is gone
+                if inode:  # 0: the file has been deleted
                     self.earlier.setdefault(Replica(server, handle), set()).add(offset)
                     self.inodes[handle] = inode
             at = part.number if part.blocks else now.number
         self._known = at
 
     async def end(self) -> None:
-        """Everything that was met is in a report; also what was met again since."""
+        """Mark all detected damage as reported, including repeated detections of the same
+        blocks."""
         is_new = False
         while not is_new:
             news = await self._leader.ask(ListDamage(self._known, reported=True))
@@ -72,8 +74,8 @@ class Reading:
             self._known = news.number
 
     async def read(self, servers: Sequence[int], say: Callable[[str], None]) -> None:
-        """All of them read at the same time."""
-        progress = Progress("reading all copies", format_size, say)
+        """Make the given servers read all their chunks, in parallel."""
+        progress = Progress("reading all replicas", format_size, say)
         done, stored = dict.fromkeys(servers, 0), dict.fromkeys(servers, 0)
 
         async def read_one(server: int) -> None:
@@ -103,14 +105,14 @@ class Reading:
             self.earlier.get(replica, set()).difference_update(offsets)
 
     def is_lost(self, copies: CopiesFound) -> bool:
-        """Whether all copies of a chunk have the same damaged block."""
+        """Whether the same block is damaged in all replicas of a chunk."""
         if copies.good or copies.away or not copies.useless:
             return False
         replicas = [Replica(server, copies.handle) for server in copies.useless]
         return bool(set.intersection(*(self.damaged.get(one, set()) for one in replicas)))
 
     async def is_good(self, replica: Replica) -> bool:
-        """Read it once more."""
+        """Read a replica again, and return whether it is intact."""
         request = ReadCopies(replica.server, 0, (replica.handle,))
         found = await self._leader.ask(request, timeout_ms=READ_TIMEOUT_MS)
         return not (found.damaged or found.unread)
@@ -120,7 +122,8 @@ class Reading:
             self.damaged.setdefault(Replica(server, handle), set()).add(offset)
 
     async def _learn_from_leader(self) -> None:
-        """Until it knows of all that was found here. A new leader never will."""
+        """Wait until the leader knows all damage that this check found. The wait is bounded,
+        because a new leader never receives the reports."""
         told: set[Replica] = set()
         with trio.move_on_after(TOLD_WITHIN_S):
             while True:
@@ -137,7 +140,7 @@ class Reading:
 
 
 def why_not_read(error: TideError) -> str:
-    """Why a server has not read everything."""
+    """Explain why a server did not complete its check."""
     if error.code is Code.UNKNOWN_METHOD:
-        return "it runs an earlier release, which cannot read everything when asked"
+        return "it runs an earlier release, which does not support this check"
     return error.detail or str(error)

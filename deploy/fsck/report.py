@@ -10,8 +10,8 @@ BYTES = "bytes"
 
 
 class Finding(msgspec.Struct):
-    """Something that is wrong. ``part``: state, copies or bytes. ``count``: for bytes, how many
-    blocks are damaged. ``repaired``: it was wrong, and is right by now."""
+    """One error. ``part``: state, copies or bytes. ``count``: for part bytes, the number of damaged
+    blocks. ``repaired``: the error has been repaired."""
 
     part: str
     thing: str
@@ -21,25 +21,25 @@ class Finding(msgspec.Struct):
     repaired: bool = False
 
     def sentence(self) -> str:
-        """For people."""
+        """Format the finding as a message."""
         words = f"{self.thing}: {self.reason}"
         return f"{words}; repaired" if self.repaired else f"{words}. {self.remedy}"
 
 
 class Skipped(msgspec.Struct):
-    """Something that could not be looked at."""
+    """An item that could not be checked."""
 
     thing: str
     reason: str
 
     def sentence(self) -> str:
-        """For people."""
+        """Format the item as a message."""
         return f"{self.thing}: {self.reason}"
 
 
 class Report(msgspec.Struct):
-    """``healthy``: everything was looked at, and is right. ``records`` of the metadata, ``chunks``
-    and, with ``--read``, ``read_bytes`` of all copies were looked at."""
+    """The result of a check. ``healthy``: the check is complete and no errors remain. ``records``
+    (of metadata), ``chunks`` and, with ``--read``, ``read_bytes`` count what was checked."""
 
     source: str
     healthy: bool = False
@@ -52,7 +52,7 @@ class Report(msgspec.Struct):
     repaired_blocks: int = 0
 
     def close(self) -> Exit:
-        """Fill in the sums; the exit code."""
+        """Compute the totals, and return the exit code."""
         blocks = [one for one in self.findings if one.part == BYTES]
         self.damaged_blocks = sum(one.count for one in blocks)
         self.repaired_blocks = sum(one.count for one in blocks if one.repaired)

@@ -1,4 +1,4 @@
-"""One run of ``tidefs fsck``, from the first question to the report."""
+"""Runs the phases of ``tidefs fsck``, and assembles the report."""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -20,20 +20,21 @@ from .report import Finding, Report, Skipped
 from .state import StateCheck
 
 STUCK_S = 90.0
-"""Without any progress for so long, what is left cannot be repaired."""
+"""After this long without progress, the remaining errors count as unrepairable."""
 REPAIRS_MAX = 3
-"""How often damage that is still there afterwards is reported again."""
+"""The maximum number of attempts to repair damage that persists."""
 
 
 class Options(NamedTuple):
-    """``read``: every byte of every copy. ``repair``: and wait until it is done."""
+    """``read``: verify every replica in full. ``repair``: repair errors, and wait for
+    completion."""
 
     read: bool
     repair: bool
 
 
 class Run:
-    """The parts of the check, one after the other."""
+    """One check of a cluster, whose phases run in sequence."""
 
     def __init__(
         self, observer: GroupObserver, report: Report, options: Options, say: Callable[[str], None]
@@ -46,13 +47,13 @@ class Run:
         self._reading = Reading(leader)
         self._copies = CopyCheck(leader)
         self._wrong: dict[int, CopiesFound] = {}
-        """Copies that were wrong before any repair."""
+        """The chunks whose replicas were wrong before any repair."""
         self._damaged: list[Replica] = []
         self._lost: set[int] = set()
-        """Chunks with a block that is damaged in all copies."""
+        """Chunks with a block that is damaged in all replicas."""
 
     async def run(self) -> None:
-        """Fill in the report. TideError: no metaserver leads, or it refuses."""
+        """Fill in the report. TideError if there is no leader, or the leader refuses."""
         await self._check_state()
         await self._leader.ask(CheckCopies(0, []))  # a new leader first waits for its chunkservers
         status = await self._leader.ask(GetStatus())
@@ -71,18 +72,19 @@ class Run:
         name = words.chunkserver(server.server)
         asked = {*self._reading.complete, *self._reading.failed}
         if server.state != "up":
-            why = "it is down, so nobody knows about its copies: start it, and check again"
+            why = "it is down, so its replicas cannot be checked: start it, and check again"
             self._skip(name, why)
         elif self._options.read and server.server not in asked:
-            self._skip(f"the bytes on {name}", "it was not up when the others read: check again")
+            self._skip(f"the data on {name}", "it was down during the read phase: check again")
 
     def _skip(self, thing: str, reason: str) -> None:
         self._report.skipped.append(Skipped(thing, reason))
 
-    # --- the parts -----------------------------------------------------------------------------
+    # --- phases --------------------------------------------------------------------------------
 
     async def _check_state(self) -> None:
-        """The leader first, which corrects its state and that of all."""
+        """Check the metadata. The leader is checked first, because its repairs are replicated to
+        all members."""
         try:
             first, last = await self._state.of_leader(repair=self._options.repair)
         except TideError as error:
@@ -98,7 +100,7 @@ class Run:
         for one in last.findings:
             self._add(words.of_state(one), is_repaired=False)
         if not last.is_complete:
-            self._skip("the rest of the metadata", "too much is wrong already: repair that first")
+            self._skip("the rest of the metadata", "there are too many errors: repair them first")
         async with trio.open_nursery() as nursery:
             for member in (await self._state.members())[1:]:
                 nursery.start_soon(self._check_follower, member, left)
@@ -123,7 +125,7 @@ class Run:
         self._damaged = list(reading.damaged)
         self._report.read_bytes = reading.read_bytes
         for server, error in reading.failed.items():
-            self._skip(f"the bytes on {words.chunkserver(server)}", why_not_read(error))
+            self._skip(f"the data on {words.chunkserver(server)}", why_not_read(error))
         for replica, why in reading.unread.items():
             name = f"{words.chunk(replica.handle, ())} on {words.chunkserver(replica.server)}"
             self._skip(name, f"it could not be read: {why}")
@@ -133,11 +135,11 @@ class Run:
         await copies.look(chunks, self._say)
         if not copies.is_complete:
             self._skip(
-                f"the copies of {count(max(0, chunks - copies.chunks), 'chunk')}",
-                "too many others are wrong already: repair those, and check again",
+                f"the replicas of {count(max(0, chunks - copies.chunks), 'chunk')}",
+                "too many other chunks have errors: repair those, and check again",
             )
         for handle in {replica.handle for replica in self._damaged} & copies.suspects.keys():
-            # The damage is a finding of its own.
+            # The damage is reported as a separate finding.
             if self._reading.is_lost(copies.suspects.pop(handle)):
                 self._lost.add(handle)
         await copies.confirm()
@@ -147,7 +149,8 @@ class Run:
     # --- repair --------------------------------------------------------------------------------
 
     async def _repair(self) -> None:
-        """The cluster repairs copies by itself as soon as it knows of them: wait until it has."""
+        """Wait for replica repairs, which the cluster starts automatically once it knows of the
+        errors."""
         lost = [replica for replica in self._damaged if replica.handle in self._lost]
         left = [replica for replica in self._damaged if replica.handle not in self._lost]
         handles = {*self._wrong, *(replica.handle for replica in left)}
@@ -155,8 +158,8 @@ class Run:
             return
         blocks = sum(len(self._reading.damaged[replica]) for replica in left)
         self._say(
-            f"repairing {count(blocks, 'damaged block')} and"
-            f" {count(len(self._wrong), 'chunk')} with wrong copies"
+            f"repairing {count(blocks, 'damaged block')} and {count(len(self._wrong), 'chunk')}"
+            " with replica errors"
         )
         for _ in range(REPAIRS_MAX):
             is_done = await self._wait_repaired(handles)
@@ -166,7 +169,7 @@ class Run:
         self._damaged = lost + left
 
     async def _wait_repaired(self, handles: set[int]) -> bool:
-        """Whether these chunks have their copies. No: there is no progress any more."""
+        """Wait until the chunks have the right replicas. Returns False if the repair stalls."""
         copies, least, since_s = self._copies, None, trio.current_time()
         while True:
             await copies.look_again(handles)
@@ -182,7 +185,8 @@ class Run:
             await trio.sleep(LOOK_AGAIN_S)
 
     async def _is_good(self, replica: Replica) -> bool:
-        """No: it is damaged, or its server is lost. That one is not asked again."""
+        """Whether a replica is intact. False also if its server fails; that server is not queried
+        again."""
         failed = self._reading.failed
         if replica.server in failed:
             return False
@@ -190,7 +194,7 @@ class Run:
             return await self._reading.is_good(replica)
         except TideError as error:
             failed[replica.server] = error
-            self._skip(f"the bytes on {words.chunkserver(replica.server)}", why_not_read(error))
+            self._skip(f"the data on {words.chunkserver(replica.server)}", why_not_read(error))
             return False
 
     # --- the findings --------------------------------------------------------------------------

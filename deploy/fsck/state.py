@@ -1,4 +1,4 @@
-"""Whether names, links, counters and the maps of chunks agree: each metaserver checks its state."""
+"""Makes each metaserver check that its entries, links, counters and chunk maps are consistent."""
 
 from collections.abc import Callable
 from random import SystemRandom
@@ -20,13 +20,13 @@ from ..console import count
 from .progress import Progress
 
 BUSY_S = 40.0
-"""A check that was interrupted goes on for half a minute."""
+"""An interrupted check keeps the metaserver busy for half a minute."""
 TIMEOUT_S = 3_600.0
-"""So long it begins again after a change of leader."""
+"""For this long, the check restarts after a change of leader."""
 REPLY_TIMEOUT_MS = 20_000
 REPAIR_TIMEOUT_MS = 600_000
 ROUNDS_MAX = 12
-"""Some things can be seen, and corrected, only when others are right."""
+"""Some errors can be detected and repaired only after others have been repaired."""
 RUN_END = 1 << 63
 
 
@@ -40,20 +40,21 @@ class Checked(NamedTuple):
 
 
 class StateCheck:
-    """Asks members, and has the leader correct the state."""
+    """Requests state checks from members, and repairs from the leader."""
 
     def __init__(self, observer: GroupObserver, say: Callable[[str], None]) -> None:
         self._observer = observer
         self._say = say
 
     async def members(self) -> list[MemberView]:
-        """The leader first. NOT_LEADER: there is none."""
+        """Return the members, leader first. NOT_LEADER if there is no leader."""
         view = await self._observer.wait_leader()
         found = [one for one in view.members if not _is_outside(one)]
         return sorted(found, key=lambda one: one.status is None or one.status.role != LEADER)
 
     async def check(self, member: MemberView) -> Checked:
-        """What a member finds in its state. TideError: it does not answer."""
+        """Make a member check its state, and return the findings. TideError if it does not
+        answer."""
         run = SystemRandom().randrange(1, RUN_END)
         progress = Progress(
             "checking names and counters", lambda rows: count(rows, "record"), self._say
@@ -76,8 +77,8 @@ class StateCheck:
                 return Checked(run, findings, told.rows, told.is_complete)
 
     async def of_leader(self, *, repair: bool) -> tuple[Checked, Checked]:
-        """What was wrong in the state of the leader at first, and what is left after the repair.
-        When another one leads meanwhile it begins again."""
+        """Check the leader's state, and return the findings before and after any repair. Restarts
+        if the leader changes."""
         began = trio.current_time()
         while True:
             leader = (await self.members())[0]
@@ -89,7 +90,8 @@ class StateCheck:
             await trio.sleep(VIEW_INTERVAL_MS / 1000)
 
     async def _repair(self, leader: MemberView) -> tuple[Checked, Checked]:
-        """Until nothing more can be corrected."""
+        """Alternate checks and repairs until nothing repairable remains. Returns the first and last
+        check."""
         first = last = await self.check(leader)
         for _ in range(ROUNDS_MAX):
             if not any(one.repairable for one in last.findings):

@@ -1,4 +1,4 @@
-"""Findings about chunks, in words."""
+"""Builds the findings of ``tidefs fsck``, with their reasons and remedies."""
 
 from collections.abc import Mapping, Sequence
 
@@ -14,7 +14,7 @@ RESTORE = "Restore the file from a backup, write it again, or delete it"
 
 
 def chunkserver(server: int) -> str:
-    """The name of a chunkserver, which becomes that in the directory."""
+    """Name a chunkserver by id. The command later substitutes its name in the cluster directory."""
     return f"chunkserver {server_name(ServerId(server))}"
 
 
@@ -25,53 +25,53 @@ def chunk(handle: int, paths: Sequence[str]) -> str:
 
 
 def of_state(one: StateFinding) -> Finding:
-    """What is wrong in the metadata."""
+    """Build the finding for an error in the metadata."""
     return Finding(STATE, one.thing, one.reason, one.remedy)
 
 
 def of_follower(name: str, one: StateFinding) -> Finding:
-    """The same in the state of one metaserver only."""
+    """Build the finding for an error in the state of one follower only."""
     remedy = (
-        "The others do not have this: `tidefs cluster status --verify` compares them, and `tidefs"
-        " cluster replace` puts another one in the place of this one"
+        "The other members do not have this error: `tidefs cluster status --verify` compares them,"
+        " and `tidefs cluster replace` replaces this member"
     )
     return Finding(STATE, f"{one.thing} on {name}", one.reason, remedy)
 
 
 def of_copies(one: CopiesFound, paths: Mapping[int, Sequence[str]]) -> Finding:
-    """What is wrong with the copies of a chunk."""
+    """Build the finding for a chunk with missing, useless or excess replicas."""
     name = chunk(one.handle, paths.get(one.inode, ()))
     servers = ", ".join(map(chunkserver, one.useless))
     if not one.inode:
         reason = f"no file has this chunk, and {servers} still {_has(one.useless)} it"
-        remedy = "It takes room and does no harm; the log of the leading metaserver may say why"
+        remedy = "It only wastes space; the leader's log may show the cause"
     elif not (one.good or one.away or one.useless):
-        reason, remedy = "its bytes are lost: no chunkserver has a copy", RESTORE
+        reason, remedy = "its data is lost: no chunkserver has a replica", RESTORE
     elif not (one.good or one.away):
-        reason = f"no whole copy is left, only damaged or old ones on {servers}"
+        reason = f"no intact replica is left, only damaged or stale ones on {servers}"
         remedy = (
-            "`--repair` puts one together from them. If that fails, restore the file from a backup,"
-            " write it again, or delete it"
+            "`--repair` reassembles a replica from them. If that fails, restore the file from a"
+            " backup, write it again, or delete it"
         )
     elif lacks(one):
-        reason = f"it has {one.good + one.away} of {count(one.wanted, 'copy', 'copies')}"
+        reason = f"it has {one.good + one.away} of {count(one.wanted, 'replica')}"
         remedy = (
-            "The cluster makes new ones if there are chunkservers with room, and `--repair` waits"
-            " for that; `tidefs status` says what is missing"
+            "The cluster creates new replicas if chunkservers have space, and `--repair` waits for"
+            " that; `tidefs status` shows what is missing"
         )
     elif one.useless:
-        reason = f"{servers} {_has(one.useless)} a damaged or old copy"
+        reason = f"{servers} {_has(one.useless)} a damaged or stale replica"
         remedy = WAIT
     else:
-        reason = f"it has {one.good} copies instead of {one.wanted}"
-        remedy = "The cluster deletes what is too much; `--repair` waits until that is done"
+        reason = f"it has {one.good} replicas instead of {one.wanted}"
+        remedy = "The cluster deletes the excess replicas; `--repair` waits until that is done"
     return Finding(COPIES, name, reason, remedy)
 
 
 def of_rewritten(inode: int, paths: Sequence[str]) -> Finding:
-    """A file with a chunk that is newer than the recovered metadata."""
+    """Build the finding for a file with a chunk that is newer than the recovered metadata."""
     reason = (
-        "a chunk is newer than the recovered metadata, so the file may have new bytes with its old"
+        "a chunk is newer than the recovered metadata, so the file may have new data with its old"
         " size and times"
     )
     remedy = (
@@ -85,10 +85,11 @@ def _has(servers: Sequence[int]) -> str:
 
 
 def of_bytes(replica: Replica, blocks: int, paths: Sequence[str], *, is_lost: bool) -> Finding:
-    """Damaged blocks of one copy. ``is_lost``: one of them is damaged in all copies."""
+    """Build the finding for the damaged blocks of one replica. ``is_lost``: one of the blocks is
+    damaged in all replicas."""
     verb = "does not match its checksum" if blocks == 1 else "do not match their checksums"
-    reason = f"{count(blocks, 'block')} of the copy on {chunkserver(replica.server)} {verb}"
+    reason = f"{count(blocks, 'block')} of the replica on {chunkserver(replica.server)} {verb}"
     if is_lost:
-        reason += ", and all copies have the same damaged block: its bytes are lost"
+        reason += ", and all replicas have the same damaged block: its data is lost"
     remedy = RESTORE if is_lost else WAIT
     return Finding(BYTES, chunk(replica.handle, paths), reason, remedy, count=blocks)

@@ -1,1 +1,1 @@
-"""A cluster in a directory of this machine: its files, its processes, and who uses it."""
+"""Manages a cluster directory on this machine: its files, server processes and users."""

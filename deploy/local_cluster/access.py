@@ -1,5 +1,7 @@
-"""The authority of a cluster on this machine, and the identities of its servers. Who else may use
-the cluster is in its state."""
+"""Manages the certificate authority and the server identities in a cluster directory.
+
+The access of other machines is recorded in the replicated state, not here.
+"""
 
 import os
 import socket
@@ -39,7 +41,7 @@ def authority(directory: Path) -> str:
 
 
 def make_authority(directory: Path, cluster: str) -> None:
-    """Make the authority of a cluster, unless it has one."""
+    """Create the certificate authority of a cluster, unless it exists."""
     if not authority(directory):
         made = new_authority(cluster)
         write_secrets(
@@ -48,7 +50,7 @@ def make_authority(directory: Path, cluster: str) -> None:
 
 
 def is_own_address(host: str) -> bool:
-    """Whether servers on this machine can listen at an address, and be found by it."""
+    """Whether local servers can listen on an address, and be reached at it."""
     try:
         family, kind, _, _, place = socket.getaddrinfo(host.strip("[]"), 0)[0]
         with socket.socket(family, kind) as probe:
@@ -64,13 +66,13 @@ def check_own_address(host: str, what: str = "--address") -> None:
         raise Failure(
             Exit.USAGE,
             f"{what} {host}: give a name or address of this machine, without a port, by which"
-            " the others reach it; `ip address` lists them",
+            " other machines reach it; `ip address` lists them",
         )
 
 
 def close(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
-    """From their next start the servers in a directory listen at this address, and speak TLS
-    only."""
+    """Secure the cluster: from their next start, its servers listen on ``address`` and require
+    TLS."""
     changed = replace(file, secured=True, address=address)
     make_authority(directory, changed.cluster)
     write(directory, changed)
@@ -78,9 +80,9 @@ def close(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
 
 
 def identify(directory: Path, cluster: str, member: Member) -> None:
-    """Give a server an identity, unless it has one: a lost server may have had its name, with
-    another number. On a machine without the authority's key it has got one when the machine
-    joined."""
+    """Issue an identity for a server, unless it has a valid one; an existing identity may belong to
+    a lost server of the same name. On a machine without the authority's key, nothing is issued: the
+    server received its identity when the machine joined."""
     speaker = Speaker(cluster, member.role, member.server)
     own = _needed(
         directory, speaker, IdentityFiles(directory / member.name / IDENTITY, directory / ACCESS)
@@ -90,8 +92,8 @@ def identify(directory: Path, cluster: str, member: Member) -> None:
 
 
 def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
-    """Put an identity beside the sockets: for who may use these, and needs a metaserver on another
-    machine."""
+    """Store an owner identity beside the sockets, so that users who may use the sockets can also
+    reach metaservers on other machines."""
     joined, identity_directory = directory / ACCESS / cluster, sockets / IDENTITY
     own = _needed(
         directory,
@@ -108,8 +110,8 @@ def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
 
 
 def _needed(directory: Path, speaker: Speaker, files: IdentityFiles) -> tuple[bytes, bytes] | None:
-    """A certificate and key in place of ``files``; None: they are valid, or nothing can be issued.
-    The key stays if possible, because the cluster has recorded it."""
+    """Issue a certificate and key to replace ``files``; None if they are valid or nothing can be
+    issued. The key is reused if possible, because the cluster has recorded it."""
     try:
         standing, key = files.read(), (files.directory / KEY).read_bytes()
     except (TideError, OSError):
@@ -121,8 +123,8 @@ def _needed(directory: Path, speaker: Speaker, files: IdentityFiles) -> tuple[by
 
 
 def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
-    """Ask the metaservers for the identity of a server that has none, on a machine without the
-    authority's key. Failure: none of them gave one."""
+    """Request a missing server identity from the metaservers, on a machine without the authority's
+    key. Failure if no metaserver issues one."""
     own = directory / member.name / IDENTITY
     if _files(directory).text(AUTHORITY_KEY) or all(
         (own / one).exists() for one in (KEY, CERTIFICATE)
@@ -143,7 +145,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
 
 
 def machine_number(directory: Path, cluster: str) -> int | None:
-    """The number of the access of an invited machine; None: it needs none for its servers."""
+    """Return the access number of an invited machine; None if its servers need no access record."""
     certificate = directory / ACCESS / cluster / CERTIFICATE
     if _files(directory).text(AUTHORITY_KEY) or not certificate.exists():
         return None
@@ -152,25 +154,26 @@ def machine_number(directory: Path, cluster: str) -> int | None:
 
 
 def real_ports() -> Ports:
-    """The ports of a command that asks for an identity."""
+    """Return the real clock, randomness, disk and network, for identity requests."""
     return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
 def keep_identity(directory: Path, certificate: bytes, key: bytes) -> None:
-    """Write an identity into its place below a directory."""
+    """Write an identity to the identity subdirectory of ``directory``."""
     write_secrets(directory / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
 
 
 def take_over(directory: Path, cluster: str) -> Credentials:
-    """The identity that this machine has got for its servers. Its authority is theirs."""
+    """Adopt the authority of the identity that this machine received on joining, and return that
+    identity."""
     joined = credentials_in(directory / ACCESS / cluster)
     write_secrets(directory / ACCESS, [(AUTHORITY, joined.authority.encode())])
     return joined
 
 
 def issued(directory: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, bytes] | None:
-    """A certificate and its key, by default a new one; None: the key of the present authority is
-    not in the directory."""
+    """Issue a certificate for ``key`` (default: a new key), and return both. None if the key of the
+    current authority is not in the directory."""
     files = _files(directory)
     signer = Authority(files.text(AUTHORITY).encode(), files.text(AUTHORITY_KEY).encode())
     if not is_key_of(*signer):
@@ -184,7 +187,7 @@ def _files(directory: Path) -> AuthorityFiles:
 
 
 def write_secrets(directory: Path, files: Sequence[tuple[str, bytes]]) -> None:
-    """Write files, by name, into a directory that others cannot enter."""
+    """Write (name, content) pairs into a directory that only its owner can access."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     disk = RealDisk(str(directory))
 

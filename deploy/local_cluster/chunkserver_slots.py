@@ -1,4 +1,4 @@
-"""Changes of the chunkservers in the directory of a cluster. The directory must be locked."""
+"""Adds and removes the chunkservers of a cluster directory. The caller must hold its lock."""
 
 from collections.abc import Collection, Sequence
 from itertools import count
@@ -15,7 +15,7 @@ from .member_slots import Allow
 
 
 def check_number(cluster: Cluster, number: int) -> None:
-    """Failure(USAGE) when so many more chunkservers cannot be added."""
+    """Failure(USAGE) unless ``number`` more chunkservers can be added."""
     there = len(cluster.file.of(CHUNKSERVER))
     if not 1 <= number <= CHUNKSERVERS_MAX - there:
         raise Failure(
@@ -28,8 +28,8 @@ def check_number(cluster: Cluster, number: int) -> None:
 def add_chunkservers(
     cluster: Cluster, number: int, labels: Sequence[str], allow: Allow = lambda new: None
 ) -> list[Member]:
-    """Name ``number`` new chunkservers in ``cluster.toml``. Their directories are made at their
-    first start."""
+    """Record ``number`` new chunkservers in ``cluster.toml``. Their directories are created when
+    they first start."""
     file = cluster.file
     taken = {member.name for member in file.members}
     free = (name for place in count(1) if (name := f"chunk-{place}") not in taken)
@@ -48,7 +48,8 @@ def add_chunkservers(
 
 
 def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str, Path | None]:
-    """Forget chunkservers that do not run; the new paths of their directories by name."""
+    """Remove stopped chunkservers from ``cluster.toml``. Returns their renamed directories by
+    name."""
     file = cluster.file
     names = [member.name for member in file.members if member.server in servers]
     left = file.with_members([one for one in file.members if one.server not in servers])

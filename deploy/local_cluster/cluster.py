@@ -1,5 +1,4 @@
-"""A cluster of server processes on this machine, stored in a directory: create, start and stop
-it."""
+"""Creates, starts and stops the server processes of a cluster directory."""
 
 import errno
 import os
@@ -47,7 +46,7 @@ _randomness = RealRandomness()
 
 
 class Started(NamedTuple):
-    """The names of the members that were started, and why others do not run."""
+    """The names of the members that were started, and the failures of the others by name."""
 
     names: list[str]
     failures: dict[str, Failure]
@@ -76,15 +75,16 @@ class Cluster:
         return found
 
     def metaserver_addresses(self) -> list[str]:
-        """The addresses of all metaservers that are known here, those on this machine first."""
+        """Return the addresses of all known metaservers, local ones first."""
         members = self.file.of(METASERVER)
         here = [address for member in members for address in self.addresses(member)]
         return here + self.remote_addresses()
 
     @property
     def memory_directory(self) -> Path | None:
-        """The directory with the remembered members. None: without TLS, a client could not tell a
-        member from a server of another cluster at a remembered address."""
+        """The directory with the remembered members. None for an unsecured cluster: without TLS, a
+        client could not distinguish a member from a server of another cluster at a remembered
+        address."""
         return self.directory / access.ACCESS if self.file.secured else None
 
     def remembered(self) -> Remembered:
@@ -102,20 +102,20 @@ class Cluster:
         return [place for place in self.remembered().places if place.server not in local]
 
     def remote_addresses(self) -> list[str]:
-        """The addresses at which metaservers of other machines may be."""
+        """Return the possible addresses of the metaservers on other machines."""
         remembered = self.remembered()
         learned = [one for place in self.remote_members() for one in remembered.addresses_of(place)]
         return list(dict.fromkeys([*learned, *self.file.elsewhere]))
 
     def has_remote(self) -> bool:
-        """Whether the group has members on other machines, as far as this one knows."""
+        """Whether the group is known to have members on other machines."""
         if self.remote_members():
             return True
         return bool(self.file.elsewhere) and not self.remembered().places
 
     def restore_identity(self) -> None:
-        """Let commands reach other machines although no server was started since the identity
-        beside the sockets was deleted, for example with the runtime directory."""
+        """Recreate the identity beside the sockets if it was deleted, for example with the runtime
+        directory, so that commands can reach other machines without a server start."""
         if self.file.secured and not self.identity.exists() and self.has_remote():
             self.identify_commands()
 
@@ -127,7 +127,7 @@ class Cluster:
                 access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
 
     def save(self, members: Sequence[Member]) -> None:
-        """Write ``cluster.toml`` with other members."""
+        """Write ``cluster.toml`` with a new list of members."""
         file = self.file.with_members(members)
         if not file.of(METASERVER):
             file = msgspec.structs.replace(file, elsewhere=self.remote_addresses())
@@ -147,7 +147,7 @@ class Cluster:
         return {name: pid for name, pid in pids.items() if pid is not None}
 
     def create(self) -> None:
-        """Create the cluster in its directory. It exists as soon as ``cluster.toml`` is there.
+        """Create the cluster in its directory. Writing ``cluster.toml`` is the commit point.
 
         The directory must be locked, as for all changes.
         """
@@ -160,10 +160,10 @@ class Cluster:
         data_directories.move_into_place(self.directory, founders)
 
     def start(self, say: Say, only: Collection[str] | None = None) -> Started:
-        """Start the members that do not run, or ``only`` these, and wait until they are ready.
+        """Start the stopped members, or those in ``only``, and wait until they are ready.
 
-        A metaserver that does not start is only reported in the result if the others have a
-        majority. Any other member that does not start is a Failure.
+        If a metaserver fails to start and the others form a majority, the failure is returned in
+        the result. Any other failure is raised.
         """
         data_directories.move_into_place(self.directory, self.file.of(METASERVER))
         running = self.running()
@@ -230,7 +230,8 @@ class Cluster:
         return None
 
     def _network_addresses(self) -> list[str]:
-        """Those of other machines first: a metaserver on this one may still wait to join."""
+        """Return the TCP addresses of the metaservers, remote ones first: a local one may not have
+        joined yet."""
         found = dict.fromkeys([*self.remote_addresses(), *self.metaserver_addresses()])
         return [one for one in found if one.startswith("tcp:")]
 
@@ -245,17 +246,18 @@ class Cluster:
             )
 
     def loss_message(self, member: Member) -> str:
-        """What to do about a metaserver whose data directory is lost."""
+        """Return the error and remedy for a metaserver whose data directory is lost."""
         lost = (
-            f"{member.name} cannot be started: {self.member_directory(member)}/data is not the data"
-            " folder of a metaserver. If its disk was lost, it must not return with its old id:"
+            f"{member.name} cannot be started: {self.member_directory(member)}/data is not the"
+            " data directory of a metaserver. If its disk was lost, it must not return with its"
+            " old id:"
         )
         if len(self.file.of(METASERVER)) > 1 or self.has_remote():
             return f"{lost} `tidefs cluster replace {self.directory} {member.name}`"
-        return f"{lost} restore the folder from a backup; no other metaserver has the metadata"
+        return f"{lost} restore the directory from a backup; no other metaserver has the metadata"
 
     def fenced_message(self, member: Member) -> str:
-        """What to do about a metaserver whose group was replaced."""
+        """Return the error and remedy for a metaserver whose group was replaced."""
         return (
             f"{member.name} is fenced and must not run again, because a recovery has replaced its"
             f" group: `tidefs cluster rejoin {self.directory} HOST:PORT` attaches this directory to"
@@ -263,7 +265,7 @@ class Cluster:
         )
 
     def joining_message(self, member: Member) -> str:
-        """What to do about a metaserver whose addition was interrupted."""
+        """Return the error and remedy for a metaserver whose addition was interrupted."""
         command = f"add {self.directory}"
         if member.replaces:
             command = f"replace {self.directory} {member.name}"
@@ -276,19 +278,17 @@ class Cluster:
         """Raise the first of the failures, unless the cluster works without these members."""
         confirmed = self.file.confirmed()
         majority = sum(member.name in up for member in confirmed) > len(confirmed) // 2
-        majority = majority or (bool(failures) and self.has_remote())  # the others may be up
+        majority = majority or (bool(failures) and self.has_remote())  # remote members may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
         for name, failure in failures.items():
-            is_fenced = data_directories.is_fenced(
-                self.directory_of(name)
-            )  # its group never returns
+            is_fenced = data_directories.is_fenced(self.directory_of(name))  # its group is replaced
             if name not in metaservers or not majority or is_fenced:
                 raise failure
 
     def stop(
         self, say: Say, *, kill: bool = False, only: Collection[str] | None = None
     ) -> list[str]:
-        """Stop the running members, or ``only`` these, and wait; returns their names."""
+        """Stop the running members, or those in ``only``, and wait. Returns their names."""
         running = {
             name: pid for name, pid in self.running().items() if only is None or name in only
         }
@@ -315,11 +315,12 @@ class Cluster:
 
     @property
     def identity(self) -> Path:
-        """The directory with the identity of who may use the sockets: for servers elsewhere."""
+        """The identity directory with which users of the sockets connect to remote servers."""
         return self.socket_directory() / IDENTITY
 
     def _make_socket_directory(self) -> None:
-        """Make ``run``. If its path is too long for a socket, it is a link to a shorter one."""
+        """Create ``run``. If its path is too long for a socket, create it as a link to a shorter
+        path."""
         run = self.directory / "run"
         longest = max((len(member.name) for member in self.file.members), default=0) + len(".sock")
         with os_failures(self.directory):
@@ -411,7 +412,7 @@ def open_cluster(directory: Path) -> Cluster:
 
 
 def make_directory(directory: Path) -> Path:
-    """Make the directory for a cluster if it does not exist; returns its absolute path.
+    """Create the directory for a cluster if it does not exist; returns its absolute path.
 
     Failure(FOREIGN) when it has other content.
     """
@@ -440,17 +441,16 @@ def resolved(directory: Path) -> Path:
         str(found).encode()
     except UnicodeEncodeError:
         raise Failure(
-            Exit.FOREIGN, f"{found!r}: the name is not UTF-8 text; choose another folder"
+            Exit.FOREIGN, f"{found!r}: the name is not UTF-8 text; choose another directory"
         ) from None
     return found
 
 
 def free_ports(count: int) -> list[int]:
-    """Unused TCP ports of this machine, all different.
+    """Return ``count`` distinct unused TCP ports.
 
-    If possible they are outside of the range that Linux assigns automatically (ip(7),
-    ip_local_port_range): otherwise another program could have the port when the server is started
-    again.
+    If possible, they are outside the ephemeral range (ip(7), ip_local_port_range): otherwise
+    another program could hold a port when its server restarts.
     """
     given_out_from = int(LOCAL_PORTS.read_text().split()[0])
     choice = range(PORT_MIN, given_out_from) or [ANY_PORT]

@@ -1,4 +1,4 @@
-"""The directory of a cluster on one machine: its layout, its locks, and safe writing.
+"""The directory of a cluster on one machine: its layout, its locks, and atomic writes.
 
 ::
 
@@ -11,10 +11,10 @@
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members
     DIR/run/                the sockets of the servers, or a link to their directory
-    DIR/mounts/             who uses the cluster, see mount_refs.py
+    DIR/mounts/             the processes that use the cluster, see mount_refs.py
     DIR/keep                exists while the cluster runs because of `tidefs up`, see mount_refs.py
     DIR/new-ID/             the directory of a new metaserver, see data_directories.py
-    DIR/removed-NAME/       the directory of a former member, kept for people
+    DIR/removed-NAME/       the directory of a former member, preserved for inspection
 
 The ``config.toml`` of each member is written from ``cluster.toml`` at each start, so that the
 directory may be moved while nothing runs.
@@ -61,22 +61,22 @@ def is_cluster(directory: Path) -> bool:
 
 
 def find_cluster(directory: Path) -> bool:
-    """Whether there is a cluster in the directory; Failure(FOREIGN) when there is none and cannot
-    be.
-
-    A cluster can be created in an empty or a new directory.
-    """
+    """Whether the directory contains a cluster. Failure(FOREIGN) if it contains none and none can
+    be created, which requires an empty or new directory."""
     if is_cluster(directory):
         return True
     with os_failures(directory):
         if not directory.exists():
             if not directory.parent.is_dir():
                 raise Failure(
-                    Exit.FOREIGN, f"{directory}: its parent folder does not exist; create it first"
+                    Exit.FOREIGN,
+                    f"{directory}: its parent directory does not exist; create it first",
                 )
             return False
         if not directory.is_dir():
-            raise Failure(Exit.FOREIGN, f"{directory} is not a folder; use a folder, or a new name")
+            raise Failure(
+                Exit.FOREIGN, f"{directory} is not a directory; give a directory, or a new name"
+            )
         found = _strangers(directory)
     if is_cluster(directory):  # another command created it meanwhile
         return True
@@ -84,13 +84,14 @@ def find_cluster(directory: Path) -> bool:
         raise Failure(
             Exit.FOREIGN,
             f"{directory} has other content ({', '.join(found[:3])}{', ...' if found[3:] else ''})"
-            " and no cluster; name the folder of a cluster, or an empty or a new one",
+            " and no cluster; give a cluster directory, or an empty or new directory",
         )
     return False
 
 
 def _strangers(directory: Path) -> list[str]:
-    """The names in the directory that are not left by an interrupted creation of a cluster."""
+    """Return the entries of the directory, except the leftovers of an interrupted cluster
+    creation."""
     ours = {LOCK_FILE, temporary_path(CLUSTER_FILE)}
     found = sorted(set(os.listdir(directory)) - ours)
     return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]

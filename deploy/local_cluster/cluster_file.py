@@ -23,9 +23,9 @@ from ..exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 
 FORMAT_VERSION = 4
-"""Version 1 had only one metaserver, version 2 let everybody in, and version 3 had the whole
-cluster in one directory, and no labels. The oldest one that says all is written, so earlier
-releases can open it."""
+"""Version 2 adds multiple metaservers, version 3 secured clusters, and version 4 labels and
+clusters that span machines. The oldest version that can represent the cluster is written, so that
+earlier releases can open it."""
 CHUNKSERVERS_MAX = 64
 
 GIVEN = frozenset(
@@ -37,8 +37,8 @@ _randomness = RealRandomness()
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One server. ``port`` on 127.0.0.1 is chosen once; 0: it has only a Unix socket. ``labels``:
-    of a chunkserver (`fs/labels.py`)."""
+    """One server. ``port`` is its TCP port, chosen once; 0: it has only a Unix socket. ``labels``:
+    the labels of a chunkserver (`fs/labels.py`)."""
 
     role: str
     name: str
@@ -62,14 +62,15 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     chunkserver: dict[str, str | int] = {}
     """Additional configuration of each chunkserver."""
     secured: bool = False
-    """Only machines with access can use its ports: see `access.py`."""
+    """Whether the ports require mutual TLS: see `access.py`."""
     address: str = ""
-    """The address of this machine for others; empty: only processes of this one use the ports."""
+    """The address at which other machines reach this one; empty: the ports are for local use
+    only."""
     elsewhere: list[str] = []
-    """Addresses of metaservers on another machine, whose cluster this one has joined."""
+    """The addresses of remote metaservers, if this machine has joined another machine's cluster."""
 
     def with_version(self) -> "ClusterFile":
-        """A copy with the version of the format that it needs."""
+        """Return a copy with the oldest format version that can represent it."""
         version = 3 if self.secured else 2
         if self.elsewhere or any(member.labels for member in self.members):
             version = 4
@@ -94,7 +95,8 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Shape(NamedTuple):
-    """The members of a new cluster. ``tcp``: they have ports, not only sockets in the directory."""
+    """The size of a new cluster. ``tcp``: the servers have TCP ports in addition to Unix
+    sockets."""
 
     metaservers: int
     chunkservers: int
@@ -121,8 +123,8 @@ def check_shape(shape: Shape) -> None:
     if shape.replicas > shape.chunkservers:
         raise Failure(
             Exit.USAGE,
-            f"--replicas {shape.replicas}: each copy needs a chunkserver of its own, and there are"
-            f" {shape.chunkservers}; give --chunkservers {shape.replicas}",
+            f"--replicas {shape.replicas}: each replica needs a chunkserver of its own, and there"
+            f" are {shape.chunkservers}; give --chunkservers {shape.replicas}",
         )
 
 
@@ -136,13 +138,12 @@ def check_odd(metaservers: int, what: str) -> None:
         raise Failure(
             Exit.USAGE,
             f"{what}: the number of metaservers must be odd, because {metaservers} survive no more"
-            f" failures than {metaservers - 1}; have {metaservers - 1} or {metaservers + 1} of"
-            " them",
+            f" failures than {metaservers - 1}; use {metaservers - 1} or {metaservers + 1}",
         )
 
 
 def compose(shape: Shape, free_ports: Callable[[int], list[int]]) -> ClusterFile:
-    """The file of a new cluster with new ids."""
+    """Build the cluster file of a new cluster, with new ids."""
     roles = [(METASERVER, "meta", shape.metaservers), (CHUNKSERVER, "chunk", shape.chunkservers)]
     names = [
         (role, f"{front}-{number}")
@@ -169,8 +170,9 @@ def compose_joined(
     address: str,
     elsewhere: list[str],
 ) -> ClusterFile:
-    """The file for servers of another machine's cluster: the last one of each role. Earlier
-    metaservers in ``servers`` are lost members, which the new one is to replace."""
+    """Build the cluster file for joining another machine's cluster, with the last server of each
+    role in ``servers``. Any earlier metaservers in that list are lost members, which the new one
+    will replace."""
     names = {METASERVER: "meta-1", CHUNKSERVER: "chunk-1"}
     members = []
     for (role, server), port in zip(dict(servers).items(), ports, strict=True):
@@ -212,7 +214,7 @@ def write(directory: Path, cluster: ClusterFile) -> None:
 
 
 def read(directory: Path) -> ClusterFile:
-    """Read and check ``cluster.toml``. Failure(FOREIGN) says what is wrong with it."""
+    """Read and validate ``cluster.toml``. Failure(FOREIGN) if it is invalid."""
     path = directory / CLUSTER_FILE
     with os_failures(directory):
         text = path.read_bytes()
@@ -236,7 +238,7 @@ def read(directory: Path) -> ClusterFile:
 
 
 def _check(cluster: ClusterFile) -> None:
-    """ValueError when the parts of a cluster do not fit together."""
+    """ValueError if the cluster file is inconsistent."""
     if cluster.version < 1:
         raise ValueError(f"version is {cluster.version}, not 1 to {FORMAT_VERSION}")
     roles = [member.role for member in cluster.members]
@@ -258,7 +260,7 @@ def _check(cluster: ClusterFile) -> None:
         raise ValueError("there is no metaserver among the members")
     # With an address, chunkservers may be on other machines.
     if not 1 <= cluster.replicas <= (REPLICAS_MAX if cluster.address else roles.count(CHUNKSERVER)):
-        raise ValueError(f"{cluster.replicas} copies need as many chunkservers")
+        raise ValueError(f"{cluster.replicas} replicas need as many chunkservers")
 
 
 def _check_member(member: Member) -> None:
@@ -269,7 +271,7 @@ def _check_member(member: Member) -> None:
     if not 0 < member.server < 1 << 63:
         raise ValueError(f"{member.server} is not the id of a server")
     if member.labels and member.role != CHUNKSERVER:
-        raise ValueError(f"{member.name} has labels, and is no chunkserver")
+        raise ValueError(f"{member.name} has labels, but is not a chunkserver")
     try:
         check_labels(member.labels)
     except TideError as error:
@@ -277,5 +279,5 @@ def _check_member(member: Member) -> None:
 
 
 def toml_lines(values: dict[str, Any]) -> list[str]:
-    """``key = value`` lines for texts, integers, booleans and lists of these."""
+    """Format ``key = value`` lines for strings, integers, booleans and lists of these."""
     return [f"{key} = {toml_value(value)}" for key, value in values.items()]

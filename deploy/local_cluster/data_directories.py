@@ -1,11 +1,10 @@
-"""The data directories of metaservers: formatting new ones, keeping old ones, and detecting lost
-ones.
+"""Formats, renames and detects the loss of the data directories of metaservers.
 
 A data directory is formatted once, before ``cluster.toml`` names its server. A metaserver that lost
-its disk must not return with its old id, because it could vote twice. So a directory is first made
-as ``new-ID``, then ``cluster.toml`` is written, and then the directory gets the name of its member.
-After a crash in between, ``cluster.toml`` tells whether a directory belongs to a member and must be
-renamed, or belongs to nobody and can be removed.
+its disk must not return with its old id, because it could vote twice. A directory is therefore
+created as ``new-ID``, then ``cluster.toml`` is written, and then the directory is renamed after its
+member. After a crash in between, ``cluster.toml`` shows whether the directory belongs to a member
+and must be renamed, or is unused and can be removed.
 """
 
 import os
@@ -32,8 +31,8 @@ DATA = "data"
 def format_new(
     directory: Path, cluster: str, servers: Sequence[int], founders: list[ServerPlace]
 ) -> None:
-    """Format a new data directory for each server. Without ``founders`` they are to join a
-    group."""
+    """Format a new data directory for each server. Without ``founders``, the servers will join an
+    existing group."""
     with os_failures(directory):
         new_directories = {server: directory / _new_name(server) for server in servers}
         for new_directory in new_directories.values():
@@ -64,7 +63,7 @@ def format_joining(directory: Path, cluster: str, members: Sequence[Member]) -> 
 
 
 def make_new(directory: Path, server: int) -> Path:
-    """Make the empty data directory of a server that ``cluster.toml`` does not name yet."""
+    """Create the empty data directory of a server that is not in ``cluster.toml`` yet."""
     new_directory = directory / _new_name(server)
     with os_failures(directory):
         new_directory.mkdir(mode=0o700)
@@ -84,7 +83,7 @@ def move_into_place(directory: Path, members: Sequence[Member]) -> None:
 
 
 def remove_unused(directory: Path, members: Sequence[Member]) -> None:
-    """Remove directories that an interrupted command made and that belong to no member."""
+    """Remove the directories that an interrupted command created and that belong to no member."""
     known = {_new_name(member.server) for member in members}
     with os_failures(directory):
         for name in os.listdir(directory):
@@ -93,7 +92,8 @@ def remove_unused(directory: Path, members: Sequence[Member]) -> None:
 
 
 def set_aside(directory: Path, name: str) -> Path | None:
-    """Keep the directory of a former member under another name; its new path, or None."""
+    """Rename the directory of a former member to preserve it. Returns the new path; None if it is
+    missing."""
     number = 1
     with os_failures(directory):
         if not (directory / name).exists():

@@ -1,7 +1,7 @@
-"""Changes of the metaservers in the directory of a cluster: add, confirm, replace, remove.
+"""Adds, confirms, replaces and removes the metaservers of a cluster directory.
 
-``cluster.toml`` is written before a new server may run, and again after the group has decided. So
-it shows every change that was interrupted. The directory must be locked.
+``cluster.toml`` is written before a new server may run, and again after the group has committed the
+change, so it shows every interrupted change. The caller must hold the directory's lock.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -17,7 +17,7 @@ from .cluster_directory import Say
 from .cluster_file import Member, new_server_id
 
 Allow = Callable[[Sequence[Member]], object]
-"""Called with new servers before anything is changed. An exception refuses them."""
+"""Called with the new servers before anything is changed. It may raise to abort the change."""
 
 
 def add_members(
@@ -25,7 +25,7 @@ def add_members(
 ) -> list[Member]:
     """Create ``number`` new metaservers, with directories that are formatted to join the group.
 
-    ``joining``: a command on this directory adds them; otherwise any machine may do that.
+    ``joining``: a command on this directory will add them to the group; otherwise any machine may.
     """
     file = cluster.file
     taken = {member.name for member in file.members}
@@ -64,14 +64,14 @@ def replace_member(
 
 
 def let_replace(cluster: Cluster, waiting: Member, old: int) -> Member:
-    """Note that a metaserver which waits to join will replace the member ``old``."""
+    """Record that a waiting metaserver will replace the member ``old``."""
     new = msgspec.structs.replace(waiting, joining=True, replaces=[old])
     _rewrite(cluster, [new if one.server == new.server else one for one in cluster.file.members])
     return new
 
 
 def confirm_members(cluster: Cluster, servers: Collection[int]) -> None:
-    """These servers are members of the group now."""
+    """Record that the given servers have become members of the group."""
     _rewrite(
         cluster,
         [

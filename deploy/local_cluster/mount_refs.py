@@ -45,7 +45,7 @@ def live_refs(directory: Path) -> list[MountRef]:
 
 
 def keep_running(directory: Path) -> None:
-    """Let the cluster run when nobody uses it."""
+    """Mark the cluster to keep running while it is unused."""
     write_safely(directory / KEEP_FILE, "started by `tidefs up`: runs until `tidefs down`\n")
 
 
@@ -56,20 +56,21 @@ def clear_keep_running(directory: Path) -> None:
 
 
 def keeps_running(directory: Path) -> bool:
-    """Whether the cluster runs when nobody uses it."""
+    """Whether the cluster keeps running while it is unused."""
     with os_failures(directory):
         return (directory / KEEP_FILE).exists()
 
 
 def stop_if_unused(cluster: Cluster, say: Say) -> None:
-    """Stop the cluster if nobody uses it and `tidefs up` did not start it. It must be locked."""
+    """Stop the cluster if it is unused and `tidefs up` did not start it. The caller must hold the
+    lock."""
     if not keeps_running(cluster.directory) and not live_refs(cluster.directory):
         cluster.stop(say)
 
 
 @contextmanager
 def started(directory: Path, say: Say) -> Iterator[None]:
-    """The servers of an existing cluster run, for a command that asks them."""
+    """Start the servers of an existing cluster, if needed, for the duration of a command."""
     with locked(directory, say):
         cluster = open_cluster(directory)
         if not cluster.running():
@@ -83,9 +84,9 @@ def started(directory: Path, say: Say) -> Iterator[None]:
 
 @contextmanager
 def use_cluster(directory: Path, mount_point: Path, say: Say) -> Iterator[Cluster]:
-    """Use the cluster in a directory. It is created or started if necessary.
+    """Hold a reference to the cluster in a directory, creating or starting it if necessary.
 
-    At the end it is stopped, unless others use it or `tidefs up` started it.
+    On exit the cluster is stopped, unless other processes use it or `tidefs up` started it.
     """
     directory = make_directory(directory)
     record = directory / REFS_DIRECTORY / f"{os.getpid()}.json"

@@ -1,7 +1,7 @@
-"""Server processes: start them in the background, identify them, wait for them, stop them.
+"""Starts, identifies, awaits and stops background server processes.
 
-Processes are awaited and signalled by their descriptors (pidfd_open(2)). So their end is noticed at
-once, and a process id that was reused is never signalled.
+Processes are awaited and signalled through descriptors (pidfd_open(2)), so that an exit is detected
+immediately and a reused process id is never signalled.
 """
 
 import os
@@ -104,9 +104,9 @@ def remove_pid_file(directory: Path) -> None:
 
 
 def adopt_server(role: str, directory: Path) -> int | None:
-    """Find a server whose starter was killed before it wrote the process id, and write that.
+    """Find a server whose parent was killed before writing the pid file, and write that file.
 
-    Failure(BUSY) when the process still runs in a directory that was moved or removed: a second
+    Failure(BUSY) if the process still runs in a directory that was moved or removed: a second
     process would have the same server id.
     """
     for pid in pids_serving(role, directory / "config.toml"):
@@ -139,7 +139,7 @@ def is_server_process(pid: int, role: str, directory: Path) -> bool:
     try:
         return (proc / "cwd").samefile(directory)
     except PermissionError:
-        # Of another user's process only the command line is visible.
+        # Only the command line of another user's process is visible.
         return os.fsencode(directory / "config.toml") in words
     except OSError:
         return False
@@ -155,7 +155,7 @@ def serves(pid: int, role: str, config: Path) -> bool:
 
 
 def pids_serving(role: str, config: Path) -> list[int]:
-    """All such processes, even if the directory with their process id was deleted."""
+    """Return all processes with this role and configuration, even if their pid file was deleted."""
     pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
     return [pid for pid in pids if serves(pid, role, config)]
 
@@ -211,7 +211,7 @@ def exit_code_of(returncode: int) -> Exit:
 
 
 def _reason(one: Spawned) -> str:
-    """The last line of its log since its start."""
+    """Return the last log line of a process since its start, and the path of the log."""
     directory = one.log.parent
     # config.toml is generated, so an error in it must be corrected in cluster.toml.
     line = last_log_line(one.log, one.log_start_bytes).replace(
@@ -221,7 +221,8 @@ def _reason(one: Spawned) -> str:
 
 
 def cause_of_end(directory: Path, child: Spawned | None) -> str:
-    """Why the server in ``directory`` has ended. Only its parent, which has ``child``, can know."""
+    """Describe why the server in ``directory`` exited. The exit status is known only if ``child``
+    is given."""
     code = None if child is None else child.process.poll()
     if child is None or code is None:
         return f"the process has ended; its log is {directory / 'log'}"
@@ -231,7 +232,7 @@ def cause_of_end(directory: Path, child: Spawned | None) -> str:
 
 
 def last_log_line(log: Path, start_bytes: int) -> str:
-    """The last line that was written behind ``start_bytes``."""
+    """Return the last line that was written after the offset ``start_bytes``."""
     try:
         with log.open("rb") as file:
             file.seek(max(start_bytes, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
@@ -243,7 +244,7 @@ def last_log_line(log: Path, start_bytes: int) -> str:
 
 
 def wait_for_end(pids: Iterable[int], timeout_ms: int) -> None:
-    """Return when one of the processes ends, or after the time-out."""
+    """Wait until one of the processes exits or the timeout expires."""
     with ExitStack() as stack:
         poll = select.poll()
         for pid in pids:
@@ -263,11 +264,11 @@ def stop_processes(
     kill: bool = False,
     still_running: Callable[[str, int], bool] = lambda name, pid: True,
 ) -> None:
-    """Ask processes (name to pid) to end, and wait until they have.
+    """Send SIGTERM to processes (name to pid), and wait until they exit.
 
-    After the time-out, ``kill`` kills them; otherwise it is a Failure. ``still_running`` checks the
-    identity again when there is a descriptor, so that the process cannot be confused with another
-    one.
+    After the timeout, they are killed if ``kill`` is set; otherwise Failure is raised.
+    ``still_running`` verifies the identity of each process once its descriptor is open, which
+    guards against a reused process id.
     """
     with ExitStack() as stack:
         held: dict[str, int] = {}
@@ -290,8 +291,8 @@ def stop_processes(
             names = ", ".join(f"{name} (pid {running[name]})" for name in alive)
             raise Failure(
                 Exit.BUSY,
-                f"{names} did not stop within {STOP_TIMEOUT_MS // 1000} s; see the log,"
-                " or use `tidefs down --force`, which kills",
+                f"{names} did not stop within {STOP_TIMEOUT_MS // 1000} s; see the log, or use"
+                " `tidefs down --force`, which sends SIGKILL",
             )
 
 
@@ -308,7 +309,7 @@ def _send(name: str, pid: int, descriptor: int, number: signal.Signals) -> None:
 
 
 def _wait_all(held: dict[str, int], say: Say) -> list[str]:
-    """The names of the processes that still run after the time-out."""
+    """Wait for processes to exit, and return the names of those still running at the timeout."""
     began = now_ns()
     said = False
     alive = dict(held)

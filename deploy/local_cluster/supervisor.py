@@ -1,10 +1,10 @@
 """The supervisor of a cluster directory: restarts the servers of this machine when they crash.
 
-The directory alone says which servers should run, so that commands need not talk to the supervisor,
-and a new supervisor continues where a killed one ended:
+The directory alone determines which servers should run, so that commands need not contact the
+supervisor, and a new supervisor can take over from a killed one:
 
-- While ``keep`` exists (between `tidefs up` and `tidefs down`), each member of ``cluster.toml``.
-- Otherwise each member with a ``pid`` file, such as the servers that a mount has started.
+- While ``keep`` exists (between `tidefs up` and `tidefs down`): each member of ``cluster.toml``.
+- Otherwise: each member with a ``pid`` file, such as the servers that a mount has started.
 
 A command holds the lock of the directory as long as it needs a server stopped, and the supervisor
 decides only under that lock. A deliberate stop removes the ``pid`` file; a crash leaves it.
@@ -54,7 +54,7 @@ def backoff_ms(failures: int) -> int:
 
 @dataclass
 class _Server:
-    """What the supervisor remembers of one member. Times are monotonic."""
+    """The supervisor's state for one member. Times are monotonic."""
 
     pid: int = 0
     """The process that ran at the last check; 0: none."""
@@ -110,7 +110,7 @@ class Supervisor:
 
     @property
     def pids(self) -> list[int]:
-        """The running servers. The end of one calls for a check."""
+        """The process ids of the running servers. The exit of any of them triggers a check."""
         return [one.pid for one in self._servers.values() if one.pid and began(one.pid) is not None]
 
     @property
@@ -157,7 +157,7 @@ class Supervisor:
     # --- running servers ---------------------------------------------------------------------
 
     def _observe(self) -> bool:
-        """Note which servers run; returns whether another member needs a decision."""
+        """Record which servers are running. Returns whether a stopped member needs attention."""
         members = self.cluster.file.members
         for server in self._servers.values():
             if server.child is not None:
@@ -194,7 +194,8 @@ class Supervisor:
         return self._should_run(member) and self._now_ms() >= self._server(member).retry_ms
 
     def _restart_missing(self) -> None:
-        """The directory is locked. A command may have changed it since the last look."""
+        """Start the servers that are due. The caller holds the lock; the directory is read again,
+        because a command may have changed it since the last check."""
         with self._tolerating("the configuration cannot be read"):
             self.cluster = open_cluster(self._directory)
         self._observe()

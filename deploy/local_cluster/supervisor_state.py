@@ -1,7 +1,7 @@
-"""What other commands know of the supervisor of a cluster directory: ``supervisor.json``.
+"""``supervisor.json``: the state that the supervisor publishes for other commands.
 
-The file is rewritten at each change, and removed when the supervisor stops. After the supervisor
-was killed, the file names a process that is gone, and the next supervisor takes over its counts.
+The file is rewritten at each change, and removed when the supervisor stops. If the supervisor is
+killed, the file names a dead process, and the next supervisor takes over its failure counts.
 """
 
 from contextlib import suppress
@@ -32,7 +32,8 @@ class SupervisorState(msgspec.Struct, frozen=True):
 
 
 def write_state(directory: Path, state: SupervisorState) -> None:
-    """Replace the file; OSError. Nothing is synced, because a reboot outdates the content."""
+    """Replace the file; may raise OSError. It is not synced, because a reboot invalidates its
+    content."""
     new = directory / f"{STATE_FILE}.new"
     new.write_bytes(msgspec.json.encode(state))
     new.rename(directory / STATE_FILE)
@@ -59,7 +60,7 @@ def supervisor_of(directory: Path) -> SupervisorState | None:
 
 
 def crash_loops(directory: Path) -> list[Alert]:
-    """One alert for each server that fails again and again."""
+    """Return one alert for each server that fails repeatedly."""
     state = supervisor_of(directory)
     return [
         Alert(

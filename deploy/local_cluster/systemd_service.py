@@ -1,5 +1,7 @@
-"""Install and remove the systemd service of a cluster directory. systemctl(1) is left to the
-administrator, so that nothing starts or stops unasked."""
+"""Installs and removes the systemd service of a cluster directory.
+
+Running systemctl(1) is left to the administrator, so that nothing starts or stops unexpectedly.
+"""
 
 import grp
 import pwd
@@ -16,7 +18,7 @@ UNIT_DIRECTORY = Path("/etc/systemd/system")
 
 
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
-    """Write the unit; returns what to tell the administrator."""
+    """Write the unit file, and return the messages for the administrator."""
     directory = open_cluster(directory).directory
     path = unit_directory / unit_name(directory)
     _check_ours(path)
@@ -43,7 +45,7 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
 
 
 def remove_service(directory: Path, unit_directory: Path) -> list[str]:
-    """Remove the unit and the links that enable it, even if the cluster is gone."""
+    """Remove the unit and the links that enable it, even if the cluster has been deleted."""
     path = unit_directory / unit_name(resolved(directory))
     if not _check_ours(path):
         return [f"{path} does not exist: nothing to remove"]
@@ -59,7 +61,7 @@ def remove_service(directory: Path, unit_directory: Path) -> list[str]:
 
 
 def _check_ours(path: Path) -> bool:
-    """Whether the unit exists. Failure(BUSY): somebody else has written or masked it."""
+    """Whether the unit exists. Failure(BUSY) if it is masked or was not written by TideFS."""
     with os_failures(path.parent):
         if not path.is_symlink() and not path.exists():
             return False

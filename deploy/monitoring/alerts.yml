@@ -23,7 +23,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No metaserver leads the cluster."
+          summary: "The cluster has no leader."
           description: "Start a majority of the metaservers: `tidefs cluster status` shows them."
       - alert: TideFSAllMetaserversDown
         expr: >-
@@ -80,7 +80,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Chunks have fewer replicas than wanted."
+          summary: "Chunks are under-replicated."
           description: "Start or add chunkservers, or free space on them."
       - alert: TideFSChunksUnavailable
         expr: >-
@@ -138,7 +138,7 @@ groups:
           severity: warning
         annotations:
           summary: "The server at {{ $labels.instance }} takes more than 1 s for 1% of file operations."
-          description: "Check its disk and its network; `tidefs top` shows who causes the load."
+          description: "Check its disk and its network; `tidefs top` shows which clients cause the load."
       - alert: TideFSMountDisconnected
         expr: >-
           tidefs_mount_connected == 0

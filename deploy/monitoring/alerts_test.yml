@@ -42,7 +42,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "t", severity: "critical"}
             exp_annotations:
-              summary: "No metaserver leads the cluster."
+              summary: "The cluster has no leader."
               description: "Start a majority of the metaservers: `tidefs cluster status` shows them."
   - name: TideFSAllMetaserversDown
     interval: 1m
@@ -142,7 +142,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "t", severity: "warning"}
             exp_annotations:
-              summary: "Chunks have fewer replicas than wanted."
+              summary: "Chunks are under-replicated."
               description: "Start or add chunkservers, or free space on them."
   - name: TideFSChunksUnavailable
     interval: 1m
@@ -267,7 +267,7 @@ tests:
           - exp_labels: {job: "t", severity: "warning", instance: "a:1"}
             exp_annotations:
               summary: "The server at a:1 takes more than 1 s for 1% of file operations."
-              description: "Check its disk and its network; `tidefs top` shows who causes the load."
+              description: "Check its disk and its network; `tidefs top` shows which clients cause the load."
   - name: TideFSMountDisconnected
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-"""Chooses the certificate authority of a new group, so that a retired key stays worthless."""
+"""Chooses the certificate authority of a new group, so that a retired key stays invalid."""
 
 import shutil
 from collections.abc import Mapping
@@ -42,7 +42,7 @@ class Trusted(NamedTuple):
 
 
 def trusted_in(directory: Path) -> Trusted:
-    """Missing files count as empty."""
+    """Read the authority files of a directory. Missing files count as empty."""
     with os_failures(directory):
         certificates, key, pins = (
             path.read_bytes() if (path := directory / name).exists() else b""
@@ -54,22 +54,23 @@ def trusted_in(directory: Path) -> Trusted:
 
 
 class Decision(NamedTuple):
-    """``change``: in words; empty if the group keeps the authority of its state."""
+    """The chosen authority. ``change`` describes it; empty if the group keeps the authority in its
+    state."""
 
     choice: AuthorityChoice
     change: str
 
 
 class Keys(NamedTuple):
-    """The files on the machine of the new group. ``access`` has the authority. ``servers``: the
-    identity directory of each server there, by role and id."""
+    """The key files on the machine of the new group. ``access``: the directory of the authority.
+    ``servers``: the identity directory of each local server, by role and id."""
 
     cluster: str
     access: Path
     servers: Mapping[tuple[str, int], Path]
 
     def decide(self, tables: Tables, *, wants_new: bool = False) -> Decision | None:
-        """The authority for a state; None: the cluster is open to everybody."""
+        """Choose the authority for a recovered state; None if the cluster is unsecured."""
         saved = tables.accesses.authority()
         if saved is None:
             return None
@@ -107,8 +108,9 @@ class Keys(NamedTuple):
         return new_authority(f"{RealRandomness().bytes(4).hex()} {self.cluster}")
 
     def install(self, choice: AuthorityChoice) -> None:
-        """Make this machine an owner. This precedes the last step of a founding: a repeated
-        command then finds the authority here, and chooses it again."""
+        """Install the authority, which makes this machine an owner. This precedes the last step of
+        founding a group, so that a repeated command finds the same authority and chooses it
+        again."""
         signer = Authority(choice.certificate, choice.key)
         with os_failures(self.access):
             write_secrets(

@@ -47,7 +47,7 @@ class Backup(NamedTuple):
     size_bytes: int
 
     def describe(self) -> str:
-        """In one line."""
+        """Summarise the backup in one line."""
         totals = self.tables.totals
         return (
             f"cluster {self.header.cluster} at {time_of_day(self.header.created_ns)}:"
@@ -57,7 +57,7 @@ class Backup(NamedTuple):
 
 
 def time_of_day(wall_ns: int) -> str:
-    """For output."""
+    """Format a wall-clock time in UTC."""
     return f"{datetime.fromtimestamp(wall_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
@@ -66,7 +66,7 @@ def time_of_day(wall_ns: int) -> str:
 
 @contextmanager
 def reading(path: Path) -> Iterator[BackupReader]:
-    """A reader of the file, which may be read-only."""
+    """Open a backup for reading. The file may be read-only."""
     with os_failures(path):
         if not stat.S_ISREG(path.stat().st_mode):
             raise Failure(Exit.FOREIGN, f"{path} is not a regular file, so it is not a backup")
@@ -78,7 +78,7 @@ def reading(path: Path) -> Iterator[BackupReader]:
 
 
 async def verify(path: Path) -> Backup:
-    """Read the whole file. CORRUPT: it is damaged, or no backup."""
+    """Read and verify the whole file. CORRUPT if it is damaged or is not a backup."""
     summary = MemoryKeyValue()
     with reading(path) as reader:
         header, size_bytes = await reader.header(), reader.size_bytes
@@ -130,7 +130,8 @@ def create(target: Target, path: Path) -> Backup:
 
 
 def _check_replaceable(path: Path) -> None:
-    """A mistyped name must not destroy another file."""
+    """Failure unless the path is new, empty or a backup: a mistyped name must not destroy a
+    file."""
     with os_failures(path):
         if not path.parent.is_dir():
             raise Failure(Exit.USAGE, f"{path.parent} is not a directory: create it first")

@@ -1,4 +1,4 @@
-"""Which metaservers of a cluster still answer, and how new their logs are."""
+"""Finds the metaservers of a cluster that still answer, and compares their logs."""
 
 import os
 import tempfile
@@ -30,7 +30,8 @@ from ..local_cluster.access import keep_identity, real_ports, write_secrets
 
 
 class Survivor(NamedTuple):
-    """A metaserver that has its data. ``log_end`` has term 0 if its release does not tell it."""
+    """A metaserver that still has its data. ``log_end`` has term 0 if its release does not report
+    the term."""
 
     server: int
     host: str
@@ -44,7 +45,7 @@ class Survivor(NamedTuple):
         return f"metaserver {server_name(ServerId(self.server))} on {self.host}"
 
     def is_newer_than(self, other: "Survivor") -> bool:
-        """By the rule of Raft, section 5.4.1."""
+        """Whether this log is more up to date than the other (Raft, section 5.4.1)."""
         own, its = self.log_end, other.log_end
         if own.term and its.term and own.term != its.term:
             return own.term > its.term
@@ -52,7 +53,7 @@ class Survivor(NamedTuple):
 
 
 def addresses_of(places: Iterable[ServerPlace]) -> list[str]:
-    """Those that can be used on this machine."""
+    """Return the addresses of the given servers that are usable from this machine."""
     host = os.uname().nodename
     return [
         address
@@ -64,7 +65,8 @@ def addresses_of(places: Iterable[ServerPlace]) -> list[str]:
 
 @contextmanager
 def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Way]:
-    """A way to the cluster with a temporary identity from its authority, if it has one."""
+    """Yield connection parameters with a temporary owner identity, if the cluster has an
+    authority."""
     with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
         directory = Path(name)
         if authority is not None:
@@ -75,8 +77,8 @@ def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Wa
 
 
 async def answers_strangers(address: str) -> bool:
-    """Whether a metaserver of a closed cluster runs at this address. One that refuses a certificate
-    closes the connection without a reason."""
+    """Whether a metaserver of a secured cluster runs at this address. The probe is anonymous,
+    because a server that rejects a certificate closes the connection without giving a reason."""
     ports = real_ports()
     anonymous = TlsNetwork(ports.network, Credentials("", "", ""))
     with trio.move_on_after(ASK_TIMEOUT_MS / 1000), suppress(TideError):
@@ -86,8 +88,8 @@ async def answers_strangers(address: str) -> bool:
 
 
 def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
-    """The members at these addresses, and those that they know. Failure: a server refuses to
-    answer, so it is not known whether the cluster is alive."""
+    """Return the running members at these addresses, and those discovered from their
+    configurations. Failure if a server refuses to answer, because the cluster may then be alive."""
     found: dict[int, Survivor] = {}
     refusals: list[str] = []
 

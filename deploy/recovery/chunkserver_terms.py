@@ -30,7 +30,8 @@ class _Directory(NamedTuple):
 
 
 def chunkserver_term(cluster: Cluster) -> int:
-    """0: none has one. A chunkserver without a readable term is reported and left out."""
+    """Return the highest stored term, or 0. A chunkserver with an unreadable term is reported and
+    skipped."""
     return max((trio.run(_term, cluster, one) for one in cluster.file.of(CHUNKSERVER)), default=0)
 
 

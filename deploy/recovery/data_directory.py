@@ -1,4 +1,4 @@
-"""The data directory of a metaserver that does not run: inspect it, or found a group in it."""
+"""Inspects the data directory of a stopped metaserver, or founds a new group in it."""
 
 import os
 from collections.abc import AsyncIterator, Sequence
@@ -37,7 +37,8 @@ class Inspected(NamedTuple):
 
 
 class DataDirectory:
-    """That of the server ``own``. Each method locks it: BUSY while the server runs."""
+    """The data directory of the server ``own``. Its methods lock it, and raise BUSY while the
+    server runs."""
 
     def __init__(self, path: str, cluster: str, own: ServerPlace) -> None:
         self._path = path
@@ -46,7 +47,8 @@ class DataDirectory:
         self._identity = Identity(cluster, METASERVER, own.server)
 
     async def inspect(self) -> Inspected:
-        """TideError: it is unformatted, damaged or fenced."""
+        """Read the log end, configuration and authority. TideError if the directory is unformatted,
+        damaged or fenced."""
         founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
             oplog, state = found.oplog, found.state
@@ -59,8 +61,8 @@ class DataDirectory:
     async def recover(
         self, former: Sequence[ServerPlace], known_term: int, keys: Keys | None
     ) -> tuple[int, list[str]]:
-        """Found a group from its own state and log; returns the term, and a sentence if the
-        authority has changed."""
+        """Found a group from the directory's own state and log. Returns the term, and a message if
+        the authority has changed."""
         async with self._opened() as found:
             try:
                 async with self._scratch() as scratch:
@@ -75,7 +77,7 @@ class DataDirectory:
                 self._disk.remove(founding.SCRATCH)
 
     def check_vacant(self) -> None:
-        """FOREIGN_FOLDER: a backup cannot be restored into it."""
+        """Raise FOREIGN_FOLDER unless a backup can be restored into the directory."""
         if os.path.lexists(self._path):
             founding.check_vacant(self._disk, self._path)
 
@@ -134,7 +136,7 @@ class DataDirectory:
             nonlocal said_s
             if trio.current_time() - said_s >= SAY_EVERY_S:
                 said_s = trio.current_time()
-                say(f"invalidating the cached copies of {state.totals.inodes:,} inodes ...")
+                say(f"invalidating the client caches of {state.totals.inodes:,} inodes ...")
 
         plan = Founding(self._own, former, known_term, RealClock().wall_ns(), authority)
         return await founding.found_group(self._disk, scratch, state, plan, progress)

@@ -1,4 +1,4 @@
-"""The changes that a recovery makes to the directory of a cluster. It must be locked."""
+"""Applies the changes of a recovery to a cluster directory. The caller must hold its lock."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -28,7 +28,7 @@ def data_of(cluster: Cluster, member: Member) -> Path:
 
 
 def directory_of(cluster: Cluster, member: Member) -> DataDirectory:
-    """The same, of a metaserver that does not run."""
+    """Return the ``DataDirectory`` of a stopped metaserver."""
     return DataDirectory(str(data_of(cluster, member)), cluster.file.cluster, cluster.place(member))
 
 
@@ -39,15 +39,15 @@ def has_data(cluster: Cluster, member: Member) -> bool:
 
 
 def keys_of(cluster: Cluster) -> Keys:
-    """The authority of the directory, and its servers."""
+    """Return the locations of the authority and the server identities in the cluster directory."""
     members = cluster.file.members
     servers = {(one.role, one.server): cluster.member_directory(one) / IDENTITY for one in members}
     return Keys(cluster.file.cluster, cluster.directory / ACCESS, servers)
 
 
 def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
-    """Replace the remembered members; the servers must be stopped. All others count as removed,
-    because the new group may not know them, and a running mount could store them again."""
+    """Replace the remembered members; the servers must be stopped. All other members are marked as
+    removed, because the new group may not know them, and a running mount could store them again."""
     if cluster.memory_directory is None:
         return
     before = cluster.remembered()
@@ -61,9 +61,9 @@ def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
 
 
 def start_alone(cluster: Cluster, member: Member) -> list[str]:
-    """Restart the directory with ``member`` as the only metaserver of the cluster; returns
-    sentences about the former ones."""
-    cluster.stop(say, kill=True)  # servers read addresses and get certificates at a start
+    """Restart the local servers with ``member`` as the only metaserver. Returns messages about the
+    former metaservers."""
+    cluster.stop(say, kill=True)  # servers load addresses and certificates at startup
     remember_only(cluster, [cluster.place(member)])
     kept = change_metaservers(cluster, with_sole_metaserver(cluster, member))
     start(cluster)
@@ -81,8 +81,8 @@ def with_sole_metaserver(cluster: Cluster, member: Member) -> ClusterFile:
 
 
 def change_metaservers(cluster: Cluster, file: ClusterFile) -> list[str]:
-    """Write a new cluster file, and keep the directories of the stopped metaservers that it drops
-    under other names; returns sentences about these."""
+    """Write a new cluster file, and rename the directories of the stopped metaservers that it
+    drops. Returns messages about those directories."""
     staying = {member.server for member in file.members}
     leaving = [one.name for one in cluster.file.of(METASERVER) if one.server not in staying]
     kept = {name: data_directories.set_aside(cluster.directory, name) for name in leaving}
@@ -101,7 +101,7 @@ def start(cluster: Cluster) -> None:
 
 
 def next_steps(cluster: Cluster, member: Member) -> list[str]:
-    """What the administrator does with the new group of ``member``."""
+    """Return the administrator's next steps for the new group of ``member``."""
     source = cluster.directory
     tcp = [one[len("tcp:") :] for one in cluster.addresses(member) if one.startswith("tcp:")]
     steps = [

@@ -82,19 +82,20 @@ def configured_keys(config: MetaserverConfig) -> Keys | None:
 
 
 def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
-    """What the administrator does with a new group that has configuration files."""
+    """Return the administrator's next steps for a new group that uses configuration files."""
     address = config.own_place.addresses[-1]
     return [
         "next:",
         f"  start the metaserver:       tidefs metaserver --config {path}",
-        f"  tell the chunkservers:      `metaservers` in their files must have {address}",
+        f"  update the chunkservers:    `metaservers` in their files must have {address}",
         f"  find damaged files:         tidefs fsck {address} --read",
         f"  resume garbage collection:  tidefs backup accept {address}",
     ]
 
 
 async def _wait_started(cluster: Cluster) -> None:
-    """A metaserver that a supervisor has just started neither answers nor can be inspected."""
+    """Wait for starting metaservers: right after a supervisor starts one, it can be neither queried
+    nor inspected."""
     names = {member.name for member in cluster.file.of(METASERVER)}
     with trio.move_on_after(START_TIMEOUT_MS / 1000):
         while True:
@@ -135,8 +136,8 @@ def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
                 raise Failure(
                     Exit.FOREIGN,
                     f"{directory.name} is fenced, because a recovery or a restore has replaced its"
-                    " group: use `tidefs cluster rejoin`. Only if that new group is gone for good,"
-                    f" delete {directory / DATA / fence_mark.PATH} and repeat this command",
+                    " group: use `tidefs cluster rejoin`. Only if that new group is permanently"
+                    f" lost, delete {directory / DATA / fence_mark.PATH} and repeat this command",
                 )
         raise Failure(
             Exit.FOREIGN,
@@ -165,7 +166,7 @@ def _was_interrupted(cluster: Cluster, member: Member, survivor: Survivor) -> bo
 
 
 def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
-    """Failure unless the group cannot work any more, and ``chosen`` has its newest log."""
+    """Failure unless the group has lost its majority and ``chosen`` has the newest log."""
     for one in survivors:
         if one.leads:
             raise Failure(
@@ -184,7 +185,7 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
         if one.is_newer_than(chosen):
             raise Failure(
                 Exit.WRONG,
-                f"{one.name} has a newer log (up to record {one.log_end.index:,}, this one up to"
+                f"{one.name} has a newer log (up to entry {one.log_end.index:,}, this one up to"
                 f" {chosen.log_end.index:,}): run this command on that machine",
             )
 
@@ -192,7 +193,7 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
 def _consequences(chosen: Survivor) -> list[str]:
     others = len(chosen.configuration.voters) - (chosen.server in chosen.configuration.voters)
     return [
-        f"{chosen.name} becomes a new group of one, with its whole log, up to record"
+        f"{chosen.name} becomes a new group of one, with its whole log, up to entry"
         f" {chosen.log_end.index:,}.",
         "- Changes that reached only the other metaservers are lost, even if they were synced. If"
         " this one was down or behind, that is everything since then.",

@@ -69,7 +69,8 @@ def rejoin(
 
 
 def _leader(cluster: Cluster, way: Way, addresses: Sequence[str]) -> MemberStatus:
-    """That of a group which has replaced the one of the directory."""
+    """Return the status of the new group's leader, after checking that this group replaced the
+    local one."""
 
     async def ask(client: RpcClient) -> MemberStatus:
         leader = (await GroupObserver(client, [], addresses).wait_leader()).leader
@@ -83,7 +84,7 @@ def _leader(cluster: Cluster, way: Way, addresses: Sequence[str]) -> MemberStatu
 
 
 def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
-    """The leader; Failure if this machine needs a token."""
+    """Return the leader's status. Failure if this machine needs a token."""
     cluster.identify_commands()
     try:
         leader = _leader(cluster, way_to(cluster), addresses)
@@ -140,8 +141,8 @@ def _use_token(
         if enrolled.cluster != name or not wanted <= set(enrolled.servers):
             raise Failure(
                 Exit.USAGE,
-                f"this token is not for the servers in {cluster.directory}: `tidefs cluster rejoin`"
-                " without a token prints the command that makes one",
+                f"this token is not for the servers in {cluster.directory}: `tidefs cluster"
+                " rejoin` without a token prints the command that creates one",
             )
         machine = Path(temporary) / name
         leader = _leader(cluster, Way(name, machine), addresses)
@@ -166,7 +167,8 @@ def _use_token(
 
 
 def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
-    """A metaserver may be retired only if a recovery has replaced its group."""
+    """Failure unless a recovery has replaced the local group: only then may its metaservers be
+    retired."""
     members = {place.server for place in leader.configuration.places}
     for member in cluster.file.of(METASERVER):
         if member.server in members:

@@ -33,7 +33,7 @@ _SAME_AUTHORITY = (
 
 
 class Options(NamedTuple):
-    """``new_authority``: in place of that in the backup. ``yes``: do not ask."""
+    """``new_authority``: replace the authority of the backup. ``yes``: skip the confirmation."""
 
     new_authority: bool
     yes: bool
@@ -49,7 +49,7 @@ def restore_directory(backup: Backup, directory: Path, address: str, options: Op
     decision = _agree(backup, local_members.keys_of(cluster), options)
     with locked(make_directory(directory), say):
         if not find_cluster(directory):
-            write(directory, cluster.file)  # from now on it is a directory that has lost its data
+            write(directory, cluster.file)  # now equivalent to a cluster that has lost its data
     with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
         cluster = open_cluster(directory)
         _check_directory(backup, cluster, address)
@@ -81,8 +81,8 @@ def restore_configured(
     if backup.tables.accesses.authority() is not None and keys is None:
         raise Failure(
             Exit.CONFIG,
-            f"the backup is of a closed cluster, and {path} has no `identity`: `tidefs access"
-            " issue` makes one",
+            f"the backup is of a secured cluster, and {path} has no `identity`: `tidefs access"
+            " issue` creates one",
         )
     data = DataDirectory(config.data, config.cluster, config.own_place)
     data.check_vacant()
@@ -96,30 +96,30 @@ def restore_configured(
 
 
 def _agree(backup: Backup, keys: Keys | None, options: Options) -> Decision | None:
-    """Ask the question; returns the authority of the new group, if it has one."""
+    """Ask for confirmation, and return the authority of the new group, if it has one."""
     decision = keys.decide(backup.tables, wants_new=options.new_authority) if keys else None
     lines = _consequences(backup)
     if decision is not None:
         lines.append(f"- {decision.change or _SAME_AUTHORITY}")
     elif options.new_authority:
-        raise Failure(
-            Exit.USAGE, "the backup is of a cluster that is open to everybody: omit --new-authority"
-        )
+        raise Failure(Exit.USAGE, "the backup is of an unsecured cluster: omit --new-authority")
     confirm(lines, yes=options.yes)
     return decision
 
 
 def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
-    """A cluster without chunkservers, not written yet. If a metaserver had this address, it gets
-    the same port, so that chunkservers and mounts find it."""
+    """Build, but do not write, a cluster without chunkservers. If a metaserver had this address,
+    its port is reused, so that chunkservers and mounts find the new one."""
     is_closed = backup.tables.accesses.authority() is not None
     if is_closed and not address:
-        raise Failure(Exit.USAGE, "give --address HOST: the address of this machine for the others")
+        raise Failure(
+            Exit.USAGE, "give --address HOST: the address at which other machines reach this one"
+        )
     if address and not is_closed:
         raise Failure(
             Exit.USAGE,
-            "the backup is of a cluster that is open to everybody, which listens on 127.0.0.1 only:"
-            " omit --address, or restore with --config",
+            "the backup is of an unsecured cluster, which listens on 127.0.0.1 only: omit"
+            " --address, or restore with --config",
         )
     before = [one.rpartition(":") for place in backup.header.members for one in place.addresses]
     ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
@@ -131,7 +131,7 @@ def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
 
 
 def _new_member(cluster: Cluster) -> Member:
-    """It has the name and the port of a lost metaserver, if there is one."""
+    """Build the new metaserver, with the name and port of a lost one if there is any."""
     for lost in cluster.file.of(METASERVER):
         return replace(lost, server=new_server_id())
     return Member(METASERVER, FIRST_NAME, new_server_id(), free_ports(1)[0])
@@ -166,7 +166,7 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
         raise Failure(
             Exit.FOREIGN,
             f"only one of {directory} and {backup.path} has a certificate authority: use a backup"
-            " that was made after the cluster was closed, or restore into a new directory",
+            " that was created after the cluster was secured, or restore into a new directory",
         )
 
 
@@ -192,7 +192,7 @@ def _consequences(backup: Backup) -> list[str]:
         f"The metadata returns to the backup of {backup.describe()}.",
         f"- All changes since {time_of_day(created_ns)} are lost: newer files disappear, and files"
         " that were deleted or replaced since then return, possibly without their content.",
-        "- Files that were modified in place get their old size, and keep their new bytes.",
+        "- Files that were modified in place get their old size, and keep their new data.",
         "- Access that was removed since then is valid again, and newer access is unknown.",
         "- All former metaservers are fenced, and can never return. All sessions end.",
     ]

@@ -1,1 +1,1 @@
-"""Litmus tests: what one mount sees of the changes of another one, on a real cluster."""
+"""Litmus tests that show, on a real cluster, when one mount sees the changes of another."""

@@ -1,4 +1,4 @@
-"""One mount in a litmus test: carries out the steps with real system calls."""
+"""Executes the steps of one mount in a litmus test, with real system calls."""
 
 import errno
 import fcntl
@@ -49,25 +49,25 @@ NUMBER_BYTES = 8
 READ_BYTES = 1_020 * KIB
 """The size of one read(2): as much as `strict` reads atomically, more than any test file."""
 NOT_HERE = "not here"
-"""What is seen of a file that is out of reach."""
+"""The observation for a file that is unavailable offline."""
 NONE = "none"
-"""What is seen of a file that does not exist beside another one."""
+"""The observation for a conflict copy that does not exist."""
 
 
 class Link(Protocol):
     """The link of a mount to its servers."""
 
     def cut(self, *, weak: bool) -> None:
-        """From now on the mount works without them, or uses them as little as it can."""
+        """Take the mount offline, or make it weakly connected."""
         ...
 
     def join(self) -> None:
-        """The mount uses them again; returns when they have all its changes."""
+        """Reconnect the mount, and wait until its changes are reintegrated."""
         ...
 
 
 class Actor:
-    """Works in ``directory``, the directory of the test as this mount shows it."""
+    """Executes actions in ``directory``, the test directory as seen through one mount."""
 
     def __init__(self, who: int, directory: Path, files: tuple[File, ...], link: Link) -> None:
         self._who = who
@@ -79,7 +79,7 @@ class Actor:
         self._maps: dict[str, mmap.mmap] = {}
 
     def prepare(self, files: tuple[File, ...]) -> None:
-        """Make the directory and the files that exist before the first step."""
+        """Create the directory and the files that exist before the first step."""
         self._path.mkdir()
         for file in files:
             block = contents.block(file.word, file.block_bytes)
@@ -90,7 +90,7 @@ class Actor:
         self._directory = os.open(self._path, os.O_PATH | os.O_DIRECTORY)
 
     def do(self, action: Action) -> str:
-        """Carry out an action; returns what it saw, or the reason why a call failed."""
+        """Execute an action. Returns its observation, or the error of a failed call."""
         try:
             return self._do(action)
         except OSError as error:
@@ -212,8 +212,8 @@ class Actor:
             os.close(descriptor)
 
     def _beside(self, name: str) -> str:
-        """The name of the version that a conflict has left beside a file
-        (`client/coda/disconnected/conflicts.py`); empty: there is none."""
+        """Return the name of the conflict copy of a file (`client/coda/disconnected/conflicts.py`);
+        empty if there is none."""
         names = (other for other in os.listdir(self._path) if other.startswith(f"{name} (conflict"))
         return next(names, "")
 

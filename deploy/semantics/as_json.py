@@ -1,4 +1,4 @@
-"""The results as JSON. Pure."""
+"""Converts litmus test results to JSON. Pure."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""All litmus tests, the easiest first. Pure."""
+"""The catalogue of all litmus tests, simplest first. Pure."""
 
 from . import of_bytes, of_cut_off, of_names, of_races
 from .model import Litmus

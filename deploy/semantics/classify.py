@@ -1,4 +1,4 @@
-"""From the observations of a run to the name of its outcome: functions made from tables. Pure."""
+"""Builds the classifiers that map the observations of a run to an outcome name. Pure."""
 
 from collections.abc import Callable, Mapping
 
@@ -9,17 +9,17 @@ Classify = Callable[[Seen], str]
 
 
 def by(name: str, outcomes: Mapping[str, str]) -> Classify:
-    """The observation of one step decides."""
+    """Classify by the observation of one step."""
     return lambda seen: outcomes.get(seen.get(name, ""), UNFORESEEN)
 
 
 def table(names: tuple[str, ...], rows: Mapping[tuple[str, ...], str]) -> Classify:
-    """The observations of several steps decide."""
+    """Classify by the observations of several steps."""
     return lambda seen: rows.get(tuple(seen.get(name, "") for name in names), UNFORESEEN)
 
 
 def by_example(outcomes: tuple[Outcome, ...]) -> Classify:
-    """All observations that an example names decide."""
+    """Classify as the first outcome whose example observations all match."""
 
     def classify(seen: Seen) -> str:
         for outcome in outcomes:
@@ -31,8 +31,8 @@ def by_example(outcomes: tuple[Outcome, ...]) -> Classify:
 
 
 def whole_or_mixed(name: str) -> Classify:
-    """``old``, ``new``, ``mixed`` when one read returned blocks of both, or ``split`` when one
-    block, which was written by one call, has bytes of both."""
+    """Classify a read as ``old``, ``new``, ``mixed`` (blocks of both versions), or ``split`` (both
+    versions within one block, which a single call wrote)."""
 
     def classify(seen: Seen) -> str:
         words = words_of(seen.get(name, ""))
@@ -44,7 +44,7 @@ def whole_or_mixed(name: str) -> Classify:
 
 
 def first_new(names: tuple[str, ...], outcomes: tuple[str, ...], never: str) -> Classify:
-    """Which of several successive reads was the first to return ``new``.
+    """Classify by which of several successive reads first returned ``new``.
 
     A later read that returns ``old`` again is unforeseen.
     """

@@ -48,13 +48,13 @@ def _word(piece: bytes, block_bytes: int) -> str:
 
 
 def record(who: str, number: int) -> bytes:
-    """A record in which missing or foreign parts are noticed."""
+    """Build a record in which missing or interleaved parts are detectable."""
     line = f"{who} {number} "
     return (line + "." * (RECORD_BYTES - len(line) - 1) + "\n").encode()
 
 
 def counted(data: bytes) -> str:
-    """``N records``, all different; ``torn`` when there is an incomplete one."""
+    """Return ``N records``, counting distinct records, or ``torn`` if one is incomplete."""
     pieces = [data[at : at + RECORD_BYTES] for at in range(0, len(data), RECORD_BYTES)]
     for piece in pieces:
         who, number, *_ = [*piece.decode(errors="replace").split(" "), "", ""]

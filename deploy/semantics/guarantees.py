@@ -1,9 +1,9 @@
-"""The guarantees of each mode, by topic: the sentences that justify the expected outcomes. Pure.
+"""The guarantees of each mode by topic, from which the expected outcomes follow. Pure.
 
-They are quoted from docs/reference/ (a test checks this). ``afs`` is session semantics (Howard
-et al. 1988), and so is ``coda`` while it is connected (Kistler & Satyanarayanan 1992);
-``strict`` is linearizability (Herlihy & Wing 1990), and so more than sequential consistency
-(Lamport 1979).
+The sentences appear verbatim in docs/reference/, which a test checks. ``afs`` provides session
+semantics (Howard et al. 1988), as does ``coda`` while connected (Kistler & Satyanarayanan 1992).
+``strict`` provides linearizability (Herlihy & Wing 1990), which is stronger than sequential
+consistency (Lamport 1979).
 """
 
 from collections.abc import Mapping
@@ -74,28 +74,29 @@ SENTENCES[CODA] = {
     "locks": "Locks exclude only processes on this machine",
     "weak": "changes are sent after a delay of 30 s",
 }
-"""While connected, ``coda`` gives the guarantees of ``afs``."""
+"""While connected, ``coda`` has the guarantees of ``afs``."""
 
 MEANING: dict[str, str] = {
-    UNCACHED: "A mount caches nothing: every call queries the servers.",
-    NFS: "A mount caches for a limited time. An open after a close sees all of the data.",
-    STRICT: "A mount caches under leases, which the servers recall before a change.",
-    AFS: "An open file is a local copy as of the open. A close publishes the changes.",
-    CODA: "Like afs; while offline, a mount continues to work with its cached files.",
+    UNCACHED: "A mount caches nothing: every call goes to the servers.",
+    NFS: "Reads are cached for a limited time. An open after a close sees all writes.",
+    STRICT: "Mounts cache under leases, which the servers recall before any change.",
+    AFS: "An open file shows its contents as of the open. Closing it publishes the changes.",
+    CODA: "Like afs; in addition, an offline mount continues to work with its cached files.",
 }
 """One line for each mode."""
 
 
 def guaranteed(**rows: tuple[str, str]) -> Mapping[str, Guarantee]:
-    """The row of each mode: the outcomes that it allows, separated by ``|``, and the topic. That of
-    ``coda`` is the row of ``afs`` unless it is given."""
+    """Build the guarantees of a test from one row per mode: the allowed outcomes, separated by
+    ``|``, and the topic. ``coda`` defaults to the row of ``afs``."""
     rows.setdefault(CODA, rows[AFS])
     assert set(rows) == set(MODES), rows
     return {mode: _lease(mode, *row) for mode, row in rows.items()}
 
 
 def cut_off(outcomes: str, topic: str) -> Mapping[str, Guarantee]:
-    """The row of a test that cuts off a mount. In other modes than ``coda`` calls wait then."""
+    """Build the guarantees of a test with an offline mount. They cover only ``coda``: in other
+    modes, calls block."""
     return {CODA: _lease(CODA, outcomes, topic)}
 
 

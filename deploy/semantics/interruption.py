@@ -1,8 +1,7 @@
-"""Ctrl-C, SIGTERM and SIGHUP during ``tidefs semantics``: KeyboardInterrupt, so that everything is
-unmounted.
+"""Turns Ctrl-C, SIGTERM and SIGHUP into KeyboardInterrupt, so that ``tidefs semantics`` unmounts.
 
-Python drops an exception that a signal handler raises in a destructor or in a hook of fork
-(``sys.unraisablehook``). So an interruption is also noted, and ``check`` raises it.
+Python drops an exception that a signal handler raises in a destructor or a fork hook
+(``sys.unraisablehook``), so an interruption is also recorded, and ``check`` raises it.
 """
 
 import signal
@@ -27,7 +26,7 @@ class Interruption:
 
     @contextmanager
     def caught(self) -> Iterator[None]:
-        """Handle the signals here. For the main thread."""
+        """Install the signal handlers for the duration of the block. Main thread only."""
 
         def interrupt(number: int, frame: FrameType | None) -> None:
             self._noted = True
@@ -45,7 +44,7 @@ class Interruption:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Raise nothing meanwhile: ``check`` does it afterwards."""
+        """Defer interruptions during the block; ``check`` raises them afterwards."""
         self._held = True
         try:
             yield
@@ -54,4 +53,4 @@ class Interruption:
 
 
 interruption = Interruption()
-"""Signals are the process's, and so is this."""
+"""A single instance, because signal handlers are process-wide."""

@@ -1,8 +1,8 @@
-"""One thread for each mount: its steps run there, in sequence or in parallel with those of others.
+"""Runs the steps of each mount in a dedicated thread (a lane), in sequence or in parallel.
 
-A call on a mount whose servers do not answer may block for ever, and a thread that is blocked in
-the kernel does not receive Ctrl-C. So the main thread only waits, and these threads do not keep the
-process alive.
+A call on a mount whose servers do not answer may block indefinitely, and a thread that is blocked
+in the kernel does not receive Ctrl-C. The main thread therefore only waits, and the lanes are
+daemon threads.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Lane:
 
 
 def awaited(future: Future[T]) -> T:
-    """The result; TIMED_OUT when it takes too long."""
+    """Wait for the result of a future; TIMED_OUT after LANE_MAX_S."""
     try:
         return future.result(LANE_MAX_S)
     except TimeoutError:

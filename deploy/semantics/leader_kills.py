@@ -1,4 +1,4 @@
-"""Killing the metaserver that leads (kill -9), and starting it again."""
+"""Fault injection: kills the leader with SIGKILL, and restarts it."""
 
 import os
 import signal
@@ -16,24 +16,25 @@ from ..local_cluster.cluster_directory import Say, locked
 from ..local_cluster.processes import pid_of_server, wait_for_end
 
 KILL_EVERY_MS = 4_000
-"""The minimum time between two kills, so that some steps meet a healthy group."""
+"""The minimum time between two kills, so that some steps run against a healthy group."""
 END_MAX_MS = 10_000
 
 
 class NoKills:
-    """No faults."""
+    """Implements ``Faults`` without injecting any."""
 
     def kill_leader(self) -> None:
         """Must not be called: kills must be requested on the command line."""
         raise AssertionError("no metaserver may be killed")
 
     def now_and_then(self) -> bool:
-        """Never."""
+        """Inject no fault."""
         return False
 
 
 class LeaderKills:
-    """Kills the leader. A thread starts it again, so the next step may meet an election."""
+    """Kills the leader. A background thread restarts it, so the next step may run during an
+    election."""
 
     def __init__(self, cluster: Cluster, clock: Clock, say: Say) -> None:
         self._cluster = cluster
@@ -45,14 +46,16 @@ class LeaderKills:
         self.count = 0
 
     def now_and_then(self) -> bool:
-        """Kill the leader if the last time was long enough ago; whether it was done."""
+        """Kill the leader if KILL_EVERY_MS has passed since the last kill. Returns whether it was
+        killed."""
         if self._clock.monotonic_ns() - self._last_ns < KILL_EVERY_MS * 1_000_000:
             return False
         self.kill_leader()
         return True
 
     def kill_leader(self) -> None:
-        """Kill the leader. Failure: there is none, or the last one did not start again."""
+        """Kill the leader. Failure if there is none, or if the previously killed one did not
+        restart."""
         self.wait()
         name, pid = self._leader()
         with suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""Cuts a mount off from its servers, and connects it again, by the commands that people use."""
+"""Disconnects and reconnects a mount with the ordinary ``tidefs`` commands."""
 
 import subprocess
 from pathlib import Path
@@ -7,7 +7,8 @@ from .own_commands import command, failure_of
 
 
 class MountLink:
-    """Implements ``Link`` for the mount on ``point``. Failure: the command has failed."""
+    """Implements ``Link`` for the mount on ``point``. The methods raise Failure if the command
+    fails."""
 
     def __init__(self, point: Path) -> None:
         self._point = str(point)

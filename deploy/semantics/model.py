@@ -9,9 +9,9 @@ from .steps import File, Part, Step
 FAILED = "failed"
 """The outcome of a run with a failed call that no mode allows to fail. Never allowed."""
 UNFORESEEN = "unforeseen"
-"""An outcome that the test does not name, such as bytes that nobody wrote. Never allowed."""
+"""An outcome that the test does not list, such as data that was never written. Never allowed."""
 ERROR_PREFIX = "error: "
-"""The beginning of the observation of a failed call."""
+"""The prefix of the observation of a failed call."""
 
 Seen: TypeAlias = Mapping[str, str]
 """The observations of a run, by the names in the steps."""
@@ -28,18 +28,19 @@ class Outcome(NamedTuple):
 
 
 class Guarantee(NamedTuple):
-    """The outcomes that a mode allows, and the sentence of docs/semantics.md that says so."""
+    """The outcomes that a mode allows, and the sentence of docs/semantics.md that specifies
+    them."""
 
     allowed: frozenset[str]
     because: str
 
 
 class Litmus(NamedTuple):
-    """One test.
+    """One litmus test.
 
-    ``outcomes`` begin with that of a local disk, and end with the most different one.
-    ``guarantees`` has an entry for each mode in which the test can be done. A test with ``repeats``
-    is a race. The steps ``before`` the program are not shown but summarised.
+    ``outcomes`` are ordered from that of a local disk to the one that differs most from it.
+    ``guarantees`` has an entry for each mode that supports the test. A test with ``repeats`` is a
+    race. The setup steps in ``before`` are summarised in the report, not shown.
     """
 
     name: str
@@ -61,14 +62,14 @@ class Litmus(NamedTuple):
         if outcome == FAILED:
             return "a call failed"
         found = (one.words for one in self.outcomes if one.name == outcome)
-        return next(found, "a read returned something that nobody wrote")
+        return next(found, "a read returned data that was never written")
 
 
 class Event(NamedTuple):
-    """One step that was carried out. Times are in microseconds since the start of the run.
+    """One executed step. Times are in microseconds since the start of the run.
 
-    ``who`` is None for an event of the servers. ``trips`` is None when they are unknown or counted
-    in a later step: then that one has those of ``trips_of`` steps. ``looks``: the number of
+    ``who`` is None for an event on the servers. ``trips`` is None if the round trips are unknown or
+    are counted in a later event, which then covers ``trips_of`` steps. ``looks``: the number of
     attempts in an Until.
     """
 
@@ -84,8 +85,8 @@ class Event(NamedTuple):
 
 
 class Run(NamedTuple):
-    """One run. ``stale_us``: for how long at least the old state was visible after a change; None:
-    not measured. ``fresh``: whether the new state was visible in the end."""
+    """One run. ``stale_us``: a lower bound on how long the old state was visible after a change;
+    None if not measured. ``fresh``: whether the new state eventually became visible."""
 
     outcome: str
     seen: Seen
@@ -130,7 +131,7 @@ class Result(NamedTuple):
     @property
     def telling(self) -> Run | None:
         """The run to show: a forbidden one, otherwise the one that differs most from a local disk.
-        Among several, one with measurements."""
+        Runs with measurements are preferred."""
         if not self.runs:
             return None
         worst = (self.forbidden or list(self.counts))[-1]

@@ -1,6 +1,6 @@
-"""Temporary mounts: one cluster, mounted several times in one mode.
+"""Mounts one cluster temporarily, several times in one mode.
 
-They are always unmounted, and the files of the tests are removed before.
+On exit, the test files are removed and the mounts are always unmounted.
 """
 
 import os
@@ -26,7 +26,7 @@ from .runner import Mounts
 from .steps import NAMES
 
 DIRECTORY_PREFIX = "tidefs-semantics-"
-"""The beginning of the name of the tests' directory in the root of the file system."""
+"""The name prefix of the test directory in the root of the file system."""
 
 CACHE = "cache"
 """The directory for cached files, beside the mount points."""
@@ -38,9 +38,9 @@ _randomness = RealRandomness()
 
 @contextmanager
 def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
-    """``count`` mounts of SOURCE, with a new directory in the root of the file system.
+    """Yield ``count`` mounts of SOURCE, with a new directory in the root of the file system.
 
-    Failure: it cannot be mounted, or the directory cannot be made.
+    Failure if mounting or creating the directory fails.
     """
     top = Path(tempfile.mkdtemp(prefix=f"{DIRECTORY_PREFIX}{mode}-"))
     points: list[Path] = []
@@ -62,11 +62,12 @@ def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
 
 
 def _mount(source: str, mode: str, point: Path, cache: Path) -> None:
-    """Mount in a session of its own, so that an interruption leaves no half-made mount."""
+    """Run ``tidefs mount`` in its own process session, so that an interruption leaves no partial
+    mount."""
     line = command("mount", source, str(point), "--mode", mode, f"-ocache_dir={cache}")
     process: subprocess.Popen[str] | None = None
     try:
-        with interruption.held():  # else there would be a process that mounts later
+        with interruption.held():  # or an untracked process could mount later
             process = subprocess.Popen(
                 line,
                 stdout=subprocess.DEVNULL,
@@ -94,7 +95,7 @@ def _directory(point: Path, say: Say) -> Iterator[str]:
     except OSError as error:
         raise Failure(
             Exit.LACKING,
-            f"cannot create a folder in the root of the file system ({error.strerror}): run the"
+            f"cannot create a directory in the root of the file system ({error.strerror}): run the"
             " command as a user who may write there",
         ) from None
     try:
@@ -104,8 +105,8 @@ def _directory(point: Path, say: Say) -> Iterator[str]:
 
 
 def _remove(directory: Path, say: Say) -> None:
-    """Remove the directory in a thread of its own: without servers the call blocks and ignores
-    Ctrl-C. After many rounds there are many files, so each has its own time limit."""
+    """Remove the directory in a separate thread: without servers, the call blocks and ignores
+    Ctrl-C. Each entry has its own timeout, because many rounds leave many files."""
     lane = Lane("removal")
     removed = False
     with suppress(TimeoutError, OSError):
@@ -121,7 +122,7 @@ def _remove(directory: Path, say: Say) -> None:
 
 
 def _take_away(points: list[Path], say: Say, *, wait: bool) -> None:
-    """Unmount all. ``wait``: for unwritten data, until the user interrupts that."""
+    """Unmount all mounts. ``wait``: wait for unwritten data, unless the user interrupts."""
     interrupted = False
     for point in points:
         try:

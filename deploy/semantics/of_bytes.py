@@ -1,4 +1,4 @@
-"""Litmus tests about the content of one file: who sees written bytes, and from when on. Pure."""
+"""Litmus tests of when the data written to one file becomes visible to other mounts. Pure."""
 
 from ...fs.limits import KIB
 from .classify import by, first_new, whole_or_mixed
@@ -31,7 +31,7 @@ _LARGE = File("x", blocks=7, block_bytes=128 * KIB)
 OWN_WRITE = Litmus(
     name="own-write",
     question="A writes to a file and reads it again. Does it read what it has written?",
-    source="POSIX write(2): the least that every file system promises",
+    source="POSIX write(2): the minimum that every file system guarantees",
     mounts=1,
     files=(File("x"),),
     program=(
@@ -41,8 +41,8 @@ OWN_WRITE = Litmus(
         Step(A, Close("x")),
     ),
     outcomes=(
-        Outcome("new", "A reads its own bytes", {"r": "new"}),
-        Outcome("old", "A reads what was there before", {"r": "old"}),
+        Outcome("new", "A reads its own write", {"r": "new"}),
+        Outcome("old", "A reads the old data", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
@@ -52,7 +52,7 @@ OWN_WRITE = Litmus(
 
 READ_AFTER_WRITE = Litmus(
     name="read-after-write",
-    question="A has written and not yet closed the file. Does B, who opens it now, see it?",
+    question="A has written and not yet closed the file. B opens it now. Does B see the write?",
     source="POSIX read(2) and write(2); Sandberg et al. 1985",
     mounts=2,
     files=(File("x"),),
@@ -64,7 +64,7 @@ READ_AFTER_WRITE = Litmus(
     ),
     outcomes=(
         Outcome("new", "B sees what A has written", {"r": "new"}),
-        Outcome("old", "B still sees the old bytes", {"r": "old"}),
+        Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
@@ -77,7 +77,7 @@ READ_AFTER_WRITE = Litmus(
 
 READ_AFTER_CLOSE = Litmus(
     name="read-after-close",
-    question="A has written and closed the file. Does B, who opens it now, see it?",
+    question="A has written and closed the file. B opens it now. Does B see the write?",
     source="RFC 7530 section 10.3.1 (close-to-open); Howard et al. 1988",
     mounts=2,
     files=(File("x"),),
@@ -92,7 +92,7 @@ READ_AFTER_CLOSE = Litmus(
     ),
     outcomes=(
         Outcome("new", "B sees what A has written", {"r": "new"}),
-        Outcome("old", "B still sees the old bytes", {"r": "old"}),
+        Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
     classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
@@ -105,7 +105,7 @@ READ_AFTER_CLOSE = Litmus(
 
 ALREADY_OPEN = Litmus(
     name="already-open",
-    question="B has had the file open all the while that A writes and closes it. Does B see it?",
+    question="B keeps the file open while A writes and closes it. Does B see the write?",
     source="Howard et al. 1988; RFC 7530 section 10.3.1",
     mounts=2,
     files=(File("x"),),
@@ -133,7 +133,7 @@ ALREADY_OPEN = Litmus(
 
 EMPTY_WHEN_OPENED = Litmus(
     name="empty-when-opened",
-    question="B has opened an empty file. A fills it and closes it. Does B read what is in it?",
+    question="B has opened an empty file. A fills it and closes it. Does B read the new data?",
     source="Howard et al. 1988; RFC 7530 section 10.3.1",
     mounts=2,
     files=(File("x", blocks=0),),
@@ -161,7 +161,7 @@ EMPTY_WHEN_OPENED = Litmus(
 
 SIZE_WHILE_WRITING = Litmus(
     name="size-while-writing",
-    question="A makes a file longer and has not closed it. Which size does B see?",
+    question="A extends a file and has not closed it. Which size does B see?",
     source="POSIX stat(2); RFC 1813 section 4.11 (caching)",
     mounts=2,
     files=(File("x", blocks=1),),
@@ -196,7 +196,7 @@ SIZE_WHILE_WRITING = Litmus(
 
 LAST_CLOSE = Litmus(
     name="last-close",
-    question="A writes, then B writes the same bytes; B closes first, then A. Whose bytes stay?",
+    question="A writes, then B writes the same bytes; B closes first, then A. Which write wins?",
     source="Howard et al. 1988 (last close); POSIX write(2) (last write)",
     mounts=3,
     files=(File("x"),),
@@ -210,8 +210,8 @@ LAST_CLOSE = Litmus(
         Step(C, Peek("x"), "r"),
     ),
     outcomes=(
-        Outcome("B's", "those of B, who wrote last", {"r": "B"}),
-        Outcome("A's", "those of A, who closed last", {"r": "A"}),
+        Outcome("B's", "the last write wins (B)", {"r": "B"}),
+        Outcome("A's", "the last close wins (A)", {"r": "A"}),
         Outcome("lost", "neither: both writes are lost", {"r": "old"}),
     ),
     classify=by("r", {"B": "B's", "A": "A's", "old": "lost"}),
@@ -225,7 +225,7 @@ LAST_CLOSE = Litmus(
 
 TWO_HALVES = Litmus(
     name="two-halves",
-    question="A writes one half of a file, B the other one; B closes first. Do both halves stay?",
+    question="A writes one half of a file, B the other; B closes first. Do both halves survive?",
     source="Howard et al. 1988; Sandberg et al. 1985 (files are shared by blocks)",
     mounts=3,
     files=(File("x", blocks=2),),
@@ -239,7 +239,7 @@ TWO_HALVES = Litmus(
         Step(C, Peek("x"), "r"),
     ),
     outcomes=(
-        Outcome("both", "both halves are there", {"r": "A B"}),
+        Outcome("both", "both halves survive", {"r": "A B"}),
         Outcome("only A's", "B's half is lost: A closed last", {"r": "A old"}),
         Outcome("only B's", "A's half is lost, though A closed last", {"r": "old B"}),
     ),
@@ -255,7 +255,7 @@ TWO_HALVES = Litmus(
 _PUBLISHED = (
     Outcome("new", "B sees all of the new file", {"r": "new"}),
     Outcome("old", "B sees all of the old file", {"r": "old"}),
-    Outcome("mixed", "B sees new and old bytes in one reading", {"r": "new x3 old x4"}),
+    Outcome("mixed", "B sees new and old data in one read", {"r": "new x3 old x4"}),
     Outcome("split", "B sees a part of one write(2)", {"r": "new x3 new/old old x3"}),
 )
 
@@ -288,7 +288,7 @@ REWRITE_IN_PLACE = Litmus(
 
 REWRITE_READ_WHOLE = REWRITE_IN_PLACE._replace(
     name="rewrite-read-whole",
-    question="The same, but B reads past its kernel's pages (O_DIRECT). Is each write(2) whole?",
+    question="A overwrites a large file while B reads it with O_DIRECT. Is each write(2) atomic?",
     source="POSIX read(2), write(2): atomic with respect to each other",
     program=(
         Race(
@@ -323,7 +323,7 @@ PUBLISH_BY_RENAME = Litmus(
 
 MAPPED = Litmus(
     name="mapped",
-    question="A changes a file through a memory mapping. When does B, who opens it, see that?",
+    question="A changes a file through a memory mapping. When does an open by B see the change?",
     source="POSIX mmap(2) and msync(2)",
     mounts=2,
     files=(File("x"),),

@@ -1,4 +1,4 @@
-"""Litmus tests with a mount that is cut off: B works without servers, and comes back. Pure."""
+"""Litmus tests of offline work: mount B disconnects, works offline, and reconnects. Pure."""
 
 from collections.abc import Mapping
 
@@ -28,7 +28,7 @@ from .steps import (
 
 RECORDS = 20
 _SOURCE = "Kistler & Satyanarayanan 1992 (disconnected operation)"
-_CONFLICTS = "Kistler & Satyanarayanan 1992; Parker et al. 1983 (versions find conflicts)"
+_CONFLICTS = "Kistler & Satyanarayanan 1992; Parker et al. 1983 (versions detect conflicts)"
 
 _B_IS_CUT_OFF = Step(B, CutOff())
 _B_IS_BACK = Step(B, Reconnect())
@@ -48,14 +48,14 @@ def _litmus(
     outcomes: tuple[Outcome, ...],
     guarantees: Mapping[str, Guarantee],
 ) -> Litmus:
-    """One with two mounts, whose outcomes are all that can be seen."""
+    """Build a test with two mounts that is classified by the examples of its outcomes."""
     classify = by_example(outcomes)
     return Litmus(name, question, source, 2, files, program, outcomes, classify, guarantees)
 
 
 CACHED = _litmus(
     name="cut-off-cached",
-    question="B has read a file and is cut off. A changes it. What does B read, then and later?",
+    question="B has read a file and goes offline. A changes it. What does B read, then and later?",
     source=_SOURCE,
     files=(File("x"),),
     program=(
@@ -70,7 +70,7 @@ CACHED = _litmus(
         Outcome("new", "B sees the change at once", {"during": "new", "after": "new"}),
         Outcome(
             "old until back",
-            "B reads what it had, and the change when it is back",
+            "B reads its cached version, and the change after reconnecting",
             {"during": "old", "after": "new"},
         ),
         Outcome("old", "B never sees the change", {"during": "old", "after": "old"}),
@@ -80,7 +80,7 @@ CACHED = _litmus(
 
 MISSING = _litmus(
     name="cut-off-missing",
-    question="B knows the name of a file, but has never read it, and is cut off. Can B read it?",
+    question="B has looked up a file but never read it, and goes offline. Can B read it?",
     source=_SOURCE,
     files=(File("x"),),
     program=(
@@ -92,10 +92,10 @@ MISSING = _litmus(
         Step(B, Peek("x"), "after"),
     ),
     outcomes=(
-        Outcome("there", "B reads it all the time", {"during": "old", "after": "old"}),
+        Outcome("there", "B can read it throughout", {"during": "old", "after": "old"}),
         Outcome(
             "not until back",
-            "B is told that it is not here, and reads it when it is back",
+            "the read fails while B is offline, and succeeds after reconnecting",
             {"during": "not here", "after": "old"},
         ),
     ),
@@ -104,7 +104,7 @@ MISSING = _litmus(
 
 BOTH_WRITE = _litmus(
     name="cut-off-both-write",
-    question="A and B both change a file while B is cut off. Whose version is there in the end?",
+    question="A and B both change a file while B is offline. Which version survives?",
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
@@ -118,16 +118,16 @@ BOTH_WRITE = _litmus(
         Step(A, Peek("x", beside=True), "beside"),
     ),
     outcomes=(
-        Outcome("only B's", "B's, who wrote last", {"x": "B", "beside": "none"}),
-        Outcome("both", "A's, and B's beside it", {"x": "A", "beside": "B"}),
-        Outcome("only A's", "A's: what B wrote is lost", {"x": "A", "beside": "none"}),
+        Outcome("only B's", "only B's version, the last one written", {"x": "B", "beside": "none"}),
+        Outcome("both", "A's version, with B's as a conflict copy", {"x": "A", "beside": "B"}),
+        Outcome("only A's", "only A's version: B's write is lost", {"x": "A", "beside": "none"}),
     ),
     guarantees=cut_off("both", "both"),
 )
 
 WRITTEN_AND_REMOVED = _litmus(
     name="cut-off-write-remove",
-    question="B is cut off and changes a file that A removes meanwhile. What becomes of it?",
+    question="B is offline and changes a file that A removes meanwhile. What becomes of it?",
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
@@ -141,16 +141,20 @@ WRITTEN_AND_REMOVED = _litmus(
         Step(A, Peek("x", beside=True), "beside"),
     ),
     outcomes=(
-        Outcome("gone", "it is gone, with what B wrote", {"x": "absent", "beside": "none"}),
-        Outcome("beside", "B's version is beside its place", {"x": "absent", "beside": "B"}),
-        Outcome("back again", "B's version is in its place", {"x": "there", "beside": "none"}),
+        Outcome(
+            "gone", "the file is deleted, and B's write is lost", {"x": "absent", "beside": "none"}
+        ),
+        Outcome("beside", "B's version is a conflict copy", {"x": "absent", "beside": "B"}),
+        Outcome(
+            "back again", "B's version has the original name", {"x": "there", "beside": "none"}
+        ),
     ),
     guarantees=cut_off("back again", "removal"),
 )
 
 REMOVED_AND_WRITTEN = _litmus(
     name="cut-off-remove-write",
-    question="B is cut off and removes a file that A changes meanwhile. Is it there in the end?",
+    question="B is offline and removes a file that A changes meanwhile. Does the file survive?",
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
@@ -165,10 +169,10 @@ REMOVED_AND_WRITTEN = _litmus(
         Step(B, Look("x"), "after"),
     ),
     outcomes=(
-        Outcome("gone", "it is gone", {"during": "absent", "after": "absent"}),
+        Outcome("gone", "the file is deleted", {"during": "absent", "after": "absent"}),
         Outcome(
             "it stays",
-            "B does not see it until it is back; then it is there",
+            "the file reappears for B after reconnecting",
             {"during": "absent", "after": "there"},
         ),
     ),
@@ -177,7 +181,7 @@ REMOVED_AND_WRITTEN = _litmus(
 
 BOTH_MAKE = _litmus(
     name="cut-off-both-make",
-    question="A and B both make a file of the same name while B is cut off. Which one is there?",
+    question="A and B both create a file of the same name while B is offline. Which survives?",
     source=_CONFLICTS,
     files=(),
     program=(
@@ -196,7 +200,7 @@ BOTH_MAKE = _litmus(
 
 BOTH_APPEND = _litmus(
     name="cut-off-both-append",
-    question=f"A and B append {RECORDS} records each while B is cut off. Where are they?",
+    question=f"A and B append {RECORDS} records each while B is offline. Where are they?",
     source=_CONFLICTS,
     files=(File("x", blocks=0),),
     program=(
@@ -219,18 +223,22 @@ BOTH_APPEND = _litmus(
         Outcome("in one", "all are in the file", {"x": f"{2 * RECORDS} records", "beside": "none"}),
         Outcome(
             "in two",
-            "A's are in the file, and B's in the one beside it",
+            "A's are in the file, and B's in a conflict copy",
             {"x": f"{RECORDS} records", "beside": f"{RECORDS} records"},
         ),
-        Outcome("one's lost", "half of them", {"x": f"{RECORDS} records", "beside": "none"}),
+        Outcome(
+            "one's lost",
+            "half of the records are lost",
+            {"x": f"{RECORDS} records", "beside": "none"},
+        ),
     ),
     guarantees=cut_off("in two", "both"),
 )
 
 LOCKED = _litmus(
     name="cut-off-lock",
-    question="A has locked a file, and B is cut off. Does B get the lock, too?",
-    source="Gray & Cheriton 1989 (a lock needs who grants it)",
+    question="A has locked a file, and B is offline. Does B get the lock, too?",
+    source="Gray & Cheriton 1989 (a lock needs a reachable server)",
     files=(File("x"),),
     program=(
         Step(B, Peek("x"), "before"),

@@ -1,4 +1,4 @@
-"""Litmus tests about file names, and about the failure of the leader. Pure."""
+"""Litmus tests of namespace changes, and of a leader failure. Pure."""
 
 from .classify import by, table
 from .guarantees import MODES, guaranteed
@@ -27,7 +27,7 @@ _NAMES_SOURCE = "RFC 1813 section 4.11 (caching); Howard et al. 1988"
 
 CREATE_SEEN = Litmus(
     name="create-seen",
-    question="B has looked for a name in vain. Then A makes it. Does B find it now?",
+    question="B's lookup of a name has failed. Then A creates the file. Does B find it now?",
     source=_NAMES_SOURCE,
     mounts=2,
     files=(),
@@ -39,7 +39,7 @@ CREATE_SEEN = Litmus(
     ),
     outcomes=(
         Outcome("there", "B finds it", {"r": "there"}),
-        Outcome("not yet", "B still believes that it does not exist", {"r": "absent"}),
+        Outcome("not yet", "B still has a stale negative entry", {"r": "absent"}),
     ),
     classify=by("r", {"there": "there", "absent": "not yet"}),
     guarantees=guaranteed(
@@ -52,7 +52,7 @@ CREATE_SEEN = Litmus(
 
 DELETE_SEEN = Litmus(
     name="delete-seen",
-    question="B has looked at a file. Then A deletes it. Does B still find it?",
+    question="B has looked up a file. Then A deletes it. Does B still find it?",
     source=_NAMES_SOURCE,
     mounts=2,
     files=(File("x"),),
@@ -63,8 +63,8 @@ DELETE_SEEN = Litmus(
         Until(B, Look("x"), "absent"),
     ),
     outcomes=(
-        Outcome("gone", "B sees that it is gone", {"r": "absent"}),
-        Outcome("not yet", "B still believes that it exists", {"r": "there"}),
+        Outcome("gone", "B sees the deletion", {"r": "absent"}),
+        Outcome("not yet", "B still has a stale entry", {"r": "there"}),
     ),
     classify=by("r", {"absent": "gone", "there": "not yet"}),
     guarantees=guaranteed(
@@ -77,7 +77,7 @@ DELETE_SEEN = Litmus(
 
 RENAME_SEEN = Litmus(
     name="rename-seen",
-    question="B has looked at both names. Then A renames x to y. Which of them does B find?",
+    question="B has looked up both names. Then A renames x to y. Which of them does B find?",
     source="POSIX rename(2); RFC 1813 section 4.11 (caching)",
     mounts=2,
     files=(File("x"),),
@@ -114,8 +114,8 @@ RENAME_SEEN = Litmus(
 
 LEADER_DIES = Litmus(
     name="leader-dies",
-    question="A has written a file and locked it. The leading metaserver is killed. What is left?",
-    source="Gray & Cheriton 1989; Burrows 2006 (a lock survives who grants it)",
+    question="A has written a file and locked it. The leader is killed. What survives?",
+    source="Gray & Cheriton 1989; Burrows 2006 (a lock survives a server failure)",
     mounts=2,
     files=(File("x"),),
     program=(
@@ -133,10 +133,10 @@ LEADER_DIES = Litmus(
         Step(A, Close("x")),
     ),
     outcomes=(
-        Outcome("all", "A's bytes, and A's lock", {"r": "new", "lock": "refused"}),
+        Outcome("all", "A's data and A's lock survive", {"r": "new", "lock": "refused"}),
         Outcome("lock lost", "B gets the lock that A holds", {"r": "new", "lock": "got it"}),
-        Outcome("bytes lost", "A's bytes are lost", {"r": "old", "lock": "refused"}),
-        Outcome("all lost", "A's bytes and lock are lost", {"r": "old", "lock": "got it"}),
+        Outcome("bytes lost", "A's data is lost", {"r": "old", "lock": "refused"}),
+        Outcome("all lost", "A's data and lock are lost", {"r": "old", "lock": "got it"}),
     ),
     classify=table(
         ("r", "lock"),

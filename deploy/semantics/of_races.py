@@ -101,7 +101,8 @@ _PASSING = table(
 
 MESSAGE_PASSING = Litmus(
     name="message-passing",
-    question="A writes data (x), then a flag (y), in open files. Who sees the flag: also the data?",
+    question="A writes data (x), then a flag (y), in open files. Can B see the flag without the"
+    " data?",
     source="Lamport 1979; Adve & Gharachorloo 1996 (message passing)",
     mounts=2,
     files=_XY,
@@ -130,7 +131,7 @@ MESSAGE_PASSING = Litmus(
 
 MESSAGE_PASSING_CLOSED = Litmus(
     name="message-passing-closed",
-    question="The same, but A closes each file, and B opens each before reading. Is it safe now?",
+    question="As message-passing, but A closes each file, and B opens each before reading.",
     source="RFC 7530 section 10.3.1 (close-to-open); Adve & Gharachorloo 1996",
     mounts=2,
     files=_XY,
@@ -185,7 +186,7 @@ IRIW = Litmus(
     outcomes=(
         Outcome(
             "agree",
-            "C and D can be right about one order",
+            "C and D observe a consistent order",
             {"r1": "new", "r2": "old", "r3": "new", "r4": "new"},
         ),
         Outcome(
@@ -211,7 +212,7 @@ IRIW = Litmus(
 
 APPENDING = Litmus(
     name="append",
-    question=f"A and B append {RECORDS} records each to one file at the same time. Are all there?",
+    question=f"A and B append {RECORDS} records each to one file concurrently. Do all survive?",
     source="POSIX write(2) with O_APPEND; open(2), under O_APPEND (NFS does not)",
     mounts=2,
     files=(File("x", blocks=0),),
@@ -229,8 +230,8 @@ APPENDING = Litmus(
         Step(A, CountRecords("x"), "r"),
     ),
     outcomes=(
-        Outcome("all there", "every record is there, whole", {"r": f"{2 * RECORDS} records"}),
-        Outcome("one's lost", "only the records of one are there", {"r": f"{RECORDS} records"}),
+        Outcome("all there", "every record is intact", {"r": f"{2 * RECORDS} records"}),
+        Outcome("one's lost", "only the records of one mount survive", {"r": f"{RECORDS} records"}),
         Outcome("torn", "records have overwritten each other", {"r": "torn"}),
     ),
     classify=by(
@@ -254,7 +255,7 @@ _COUNTING = by("r", {"2": "both count", "1": "one is lost"})
 
 LOST_UPDATE = Litmus(
     name="lost-update",
-    question="A and B each read a number and write it back plus one, without a lock. Is it 2?",
+    question="A and B each increment a number in a file, without a lock. Is the result 2?",
     source="Lamport 1979; POSIX has no atomic read-modify-write of a file",
     mounts=2,
     files=(File("x", blocks=0),),
@@ -278,7 +279,7 @@ LOST_UPDATE = Litmus(
 
 LOCKED_UPDATE = Litmus(
     name="locked-update",
-    question="The same, but each locks the file first. Is it 2 now?",
+    question="A and B each increment a number in a file, under a lock. Is the result 2?",
     source="POSIX locks; Gray & Cheriton 1989",
     mounts=2,
     files=(File("x", blocks=0),),

@@ -1,4 +1,4 @@
-"""Other commands of ``tidefs``, which run as processes of their own."""
+"""Helpers for running other ``tidefs`` commands as subprocesses."""
 
 import sys
 
@@ -12,8 +12,8 @@ def command(*words: str) -> list[str]:
 
 
 def failure_of(returncode: int, said: str, what: str = "") -> Failure:
-    """The reason why a command has failed: the last line that it ``said`` on stderr. ``what``: a
-    sentence before it."""
-    lines = said.strip().splitlines() or ["it said nothing"]
+    """Build a Failure from the last line of a failed command's standard error (``said``). ``what``:
+    a prefix for the message."""
+    lines = said.strip().splitlines() or ["it printed nothing"]
     reason = lines[-1].removeprefix("tidefs: ")
     return Failure(exit_code_of(returncode), f"{what}: {reason}" if what else reason)

@@ -1,4 +1,4 @@
-"""The report as one HTML page without other files. Pure."""
+"""Renders the report as a self-contained HTML page. Pure."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from html import escape
@@ -23,26 +23,26 @@ from .words import (
 )
 
 SIGNS = {ALLOWED: "\N{CHECK MARK}", FORBIDDEN: "\N{MULTIPLICATION X}"}
-"""Signs in addition to the colours, for people who cannot tell red from green."""
+"""Symbols that supplement the colours, for readers with red-green colour blindness."""
 
 _DOT = " \N{MIDDLE DOT} "
 
 _NEEDS_SERVERS = "waits for its servers"
 
 _WORDS = {
-    "mount": "a place at which a computer shows the shared files. Two mounts, A and B, stand for"
-    " two computers, also where both are on this one.",
-    "mode": "what a mount may keep in memory instead of asking, and when it tells what was"
-    " changed: so what sharing means.",
-    "round trip": "a question to the servers, and their answer. What needs none is answered from"
-    " the mount's own memory.",
-    "cut off": "without a link to the servers, like a laptop on a train. In most modes such a mount"
-    " waits until it has one again.",
+    "mount": "one client of the file system. Mounts A and B stand for two machines, even if both"
+    " run on this one.",
+    "mode": "the consistency mode: the rules for what a mount may cache, and when it sends its"
+    " changes to the servers.",
+    "round trip": "a request to the servers and its reply. A step without one is served from the"
+    " mount's cache.",
+    "offline": "disconnected from the servers. In all modes but coda, such a mount blocks until it"
+    " reconnects.",
     "stale": "how long after a change another mount still showed the old state.",
-    "outcome": "what was seen in the end. A mode allows some outcomes; another one would be a"
-    " broken promise.",
-    "race": "steps of several mounts at the same time: between dotted lines. They are repeated,"
-    " because each time may end otherwise.",
+    "outcome": "the result of one run. Each mode allows certain outcomes; any other violates its"
+    " guarantees.",
+    "race": "concurrent steps of several mounts, drawn between dotted lines. Races are repeated,"
+    " because the outcome depends on timing.",
 }
 
 
@@ -55,7 +55,7 @@ class Heading(NamedTuple):
 
 
 def page(heading: Heading, results: Sequence[Result]) -> str:
-    """The whole page. ``results`` are in the order of tests, those of a test side by side."""
+    """Render the page. ``results`` must be grouped by test, in test order."""
     tests = [list(group) for _, group in groupby(results, key=lambda one: one.test.name)]
     modes = list(dict.fromkeys(result.mode for result in results))
     return "\n".join(
@@ -63,7 +63,7 @@ def page(heading: Heading, results: Sequence[Result]) -> str:
             "<!doctype html>",
             '<html lang="en"><head><meta charset="utf-8">',
             '<meta name="viewport" content="width=device-width, initial-scale=1">',
-            "<title>What sharing means</title>",
+            "<title>TideFS consistency report</title>",
             f"<style>{SHEET}</style></head><body>",
             *_front(heading, results, modes),
             *_overview(tests, modes),
@@ -78,7 +78,7 @@ def _front(heading: Heading, results: Sequence[Result], modes: Iterable[str]) ->
     wrong = sum(bool(result.forbidden) for result in results)
     done = sum(not result.skipped for result in results)
     rounds = f"{heading.rounds} round{'' if heading.rounds == 1 else 's'}"
-    yield "<header><h1>What sharing means</h1>"
+    yield "<header><h1>TideFS consistency report</h1>"
     yield (
         "<p>Several computers use the same files. When does one of them see what another has"
         " changed? It depends on the mode of its mount. Each row is a small experiment, done on a"
@@ -86,7 +86,7 @@ def _front(heading: Heading, results: Sequence[Result], modes: Iterable[str]) ->
     )
     kind, text = ALLOWED, f"{done} experiments, and every outcome is one that the mode allows."
     if wrong:
-        kind, text = FORBIDDEN, f"In {wrong} of {done} experiments a promise was broken."
+        kind, text = FORBIDDEN, f"In {wrong} of {done} experiments a guarantee was violated."
     yield f'<p class="{kind}">{_sign(kind)} {text}</p>'
     yield f"<p><small>{escape(heading.source)}, {escape(heading.when)}, {rounds}</small></p><dl>"
     for mode in modes:
@@ -141,15 +141,15 @@ def _times(text: str) -> str:
 
 
 def _legend() -> Iterator[str]:
-    yield "<section><h2>How to read the pictures</h2>"
+    yield "<section><h2>How to read the diagrams</h2>"
     yield (
         "<p>Time goes down. Each mount has a line, and a step is a bar on it, from the call to its"
         " return; two bars stand side by side when they happened at the same time. Distances are"
-        " not to scale: the times stand beside them. A line to the servers and back is a question"
-        " and its answer, with the number of round trips; no line means that nobody was asked. In a"
-        " race they are counted for all steps of a mount together. A hollow"
-        " bar is a mount that looks again and again until it sees the change. A dotted line is a"
-        " mount that is cut off, or has a slow link.</p><dl>"
+        " not to scale: the times stand beside them. A line to the servers and back is a request"
+        " and its reply, with the number of round trips; no line means that no server was"
+        " contacted. In a race they are counted for all steps of a mount together. A hollow bar is"
+        " a mount that polls until it sees the change. A dotted line is a mount that is offline,"
+        " or has a slow link.</p><dl>"
     )
     for word, meaning in _WORDS.items():
         yield f"<dt>{word}</dt><dd>{meaning}</dd>"
@@ -182,6 +182,6 @@ def _figure(test: Litmus, result: Result) -> Iterator[str]:
     if result.stalest is not None:
         yield f"<p>The old state was shown for {staleness(result)}.</p>"
     yield f"<p>All steps together: {time_of(result.took_us)}.</p>"
-    judge = "" if result.judge == result.mode else f"As promised by {result.judge}: "
+    judge = "" if result.judge == result.mode else f"As guaranteed by {result.judge}: "
     yield f"<p><small>{judge}\N{LEFT DOUBLE QUOTATION MARK}{escape(result.guarantee.because)}"
     yield "\N{RIGHT DOUBLE QUOTATION MARK}</small></p></figcaption></figure>"

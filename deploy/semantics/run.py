@@ -1,4 +1,4 @@
-"""One run of a litmus test: carries out the steps, in sequence or in parallel, and records them."""
+"""Executes and records one run of a litmus test."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .stats import Meter
 from .steps import KillLeader, Race, Step, Until
 
 UNTIL_MAX_MS = 10_000
-"""How long a run waits until the old state is not visible any more."""
+"""The maximum time that a run waits for the new state to become visible."""
 LOOK_EVERY_MS = 5
 HEAD_STARTS_MS = (0, 1, 2, 5, 10, 20, 40)
 """The delays of one mount in a race. Each mount is delayed in turn."""
@@ -24,19 +24,19 @@ LEADER_DIES = "the leader is killed"
 
 
 class Faults(Protocol):
-    """Faults of the servers."""
+    """Injects faults into the servers."""
 
     def kill_leader(self) -> None:
-        """Kill the metaserver that leads; it is started again in the background."""
+        """Kill the leader, and restart it in the background."""
         ...
 
     def now_and_then(self) -> bool:
-        """Maybe cause a fault before a step; whether there was one."""
+        """Possibly inject a fault before a step. Returns whether one was injected."""
         ...
 
 
 class Stage(NamedTuple):
-    """What a run works with: a lane, an actor and a mount point for each mount."""
+    """The environment of a run: a lane, an actor and a mount point for each mount."""
 
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
@@ -52,7 +52,7 @@ class _Look(NamedTuple):
 
 
 class OneRun:
-    """Run ``number`` of the test, from 0."""
+    """One run of a test. ``number`` counts the runs from 0."""
 
     def __init__(self, stage: Stage, test: Litmus, number: int) -> None:
         self._stage = stage
@@ -66,7 +66,8 @@ class OneRun:
         self._fresh = True
 
     def run(self, *, measure: bool) -> Run:
-        """Carry out all steps; with ``measure`` also those that only measure staleness."""
+        """Execute the steps. Steps that only measure staleness are executed only with
+        ``measure``."""
         self._make_ready()
         for part in self._test.program:
             if self._stage.faults.now_and_then():
@@ -86,7 +87,8 @@ class OneRun:
         return Run(outcome, self._seen, self._events, self._stale_us, self._fresh)
 
     def _make_ready(self) -> None:
-        """The steps before the test: recorded only if they fail. The time starts after them."""
+        """Execute the setup steps, which are recorded only if they fail, and then start the
+        clock."""
         for step in self._test.before:
             look = self._stage.lanes[step.who].do(partial(self._look, step))
             self._note(step._replace(seen=""), look)
@@ -106,7 +108,7 @@ class OneRun:
         return self._stage.lanes[who].do(self._meters[who].read)
 
     def _look(self, step: Step | Until) -> _Look:
-        """Carry out a step in the lane of its mount."""
+        """Execute and time a step. Runs in the lane of the step's mount."""
         began_us = self._now_us()
         seen = self._stage.actors[step.who].do(step.action)
         return _Look(seen, began_us, self._now_us())
@@ -154,7 +156,7 @@ class OneRun:
         self._fresh = last.seen == until.wanted
         if len(looks) == 1:
             return  # the new state was visible at once
-        words = f"{until.action.words} again and again"
+        words = f"{until.action.words} repeatedly"
         event = Event(until.who, words, last.seen, first.began_us, last.ended_us, trips)
         self._events.append(event._replace(looks=len(looks)))
 

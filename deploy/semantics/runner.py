@@ -28,7 +28,7 @@ class Mounts(NamedTuple):
 
 
 class Runner:
-    """Has a lane for each mount, until ``close``."""
+    """Runs tests on a set of mounts, with one lane for each mount until ``close``."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class Runner:
         faults: Faults,
         link_of: Callable[[Path], Link] = MountLink,
     ) -> None:
-        """``link_of``: gives the link of a mount point to its servers."""
+        """``link_of`` returns the ``Link`` of a mount point."""
         self._mounts = mounts
         self._link_of = link_of
         self._clock = clock
@@ -51,9 +51,10 @@ class Runner:
             lane.close()
 
     def run(self, test: Litmus, number: int, *, measure: bool) -> Run:
-        """Run ``number`` of a test, from 0. ``measure``: also the staleness, which takes longer.
+        """Execute run ``number`` (from 0) of a test. ``measure``: also measure staleness, which
+        takes longer.
 
-        TIMED_OUT when a step does not return.
+        TIMED_OUT if a step does not return.
         """
         self._runs += 1
         with self._stage(test, f"{self._mounts.directory}/{test.name}-{self._runs}") as stage:
@@ -80,8 +81,7 @@ class Runner:
                 lane.start(actor.close)
 
     def _until_found(self, directory: Path) -> None:
-        """Wait until the directory is visible here: a mount may have cached that it does not
-        exist."""
+        """Wait until the directory is visible: the mount may have cached a negative entry."""
         began_ns = self._clock.monotonic_ns()
         while not directory.exists():
             if self._clock.monotonic_ns() - began_ns > FOUND_MAX_MS * 1_000_000:

@@ -1,4 +1,4 @@
-"""The requests that a mount has sent to the servers, from its own counters."""
+"""Measures the requests that a mount sends to the servers, from the mount's own counters."""
 
 import json
 import os
@@ -8,15 +8,15 @@ from .model import Trips
 
 ATTRIBUTE = "user.tidefs.stats"
 BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings"})
-"""Requests that a mount sends without a program, or some time after it."""
+"""Background and deferred requests, which are not attributed to a step."""
 
 
 class Meter:
-    """Counts the round trips of one mount between two readings.
+    """Counts the round trips of one mount between two samples.
 
-    To read the attribute causes round trips itself, when the kernel has no cached attributes to
-    check the permission. So it is read twice at first, and the difference is subtracted from each
-    reading.
+    Reading the attribute itself causes round trips if the kernel has no cached attributes for the
+    permission check. The attribute is therefore read twice at first, and the difference is
+    subtracted from each sample.
     """
 
     def __init__(self, point: Path) -> None:
@@ -26,7 +26,7 @@ class Meter:
         self._cost = between(first, self._last)
 
     def read(self) -> Trips | None:
-        """The requests since the last reading; None: unknown."""
+        """Return the requests since the last sample; None if unknown."""
         before, self._last = self._last, _told(self._point)
         return between(self._cost, between(before, self._last))
 
@@ -42,7 +42,7 @@ def _told(point: Path) -> Trips | None:
 
 
 def between(before: Trips | None, after: Trips | None) -> Trips | None:
-    """The increase of each count; None when one of both is unknown. Pure."""
+    """Return the increase of each count; None if either sample is unknown. Pure."""
     if before is None or after is None:
         return None
     return {

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 from ...fs.limits import KIB
 
 A, B, C, D = range(4)
-"""The mounts, as tests and pictures call them."""
+"""The mounts, as tests and diagrams name them."""
 NAMES = "ABCD"
 
 BLOCK_BYTES = 4 * KIB
@@ -73,8 +73,8 @@ class Read(NamedTuple):
 
 
 class Peek(NamedTuple):
-    """Open, read and close a file. ``direct``: with O_DIRECT. ``beside``: the version of the file
-    that a conflict has left beside it; sees ``none`` if there is none."""
+    """Open, read and close a file. ``direct``: with O_DIRECT. ``beside``: read the file's conflict
+    copy instead; sees ``none`` if there is none."""
 
     file: str
     direct: bool = False
@@ -83,12 +83,12 @@ class Peek(NamedTuple):
     @property
     def words(self) -> str:
         if self.beside:
-            return f"reads the copy beside {self.file}"
+            return f"reads the conflict copy of {self.file}"
         return f"opens, reads {self.file}{' with O_DIRECT' if self.direct else ''}"
 
 
 class TryPeek(NamedTuple):
-    """The same of a file whose bytes may be out of reach; sees ``not here`` then."""
+    """Like ``Peek``, for a file that may be unavailable offline; sees ``not here`` in that case."""
 
     file: str
 
@@ -112,7 +112,7 @@ class Size(NamedTuple):
 
     @property
     def words(self) -> str:
-        return f"asks the size of {self.file}"
+        return f"gets the size of {self.file}"
 
 
 class Look(NamedTuple):
@@ -122,7 +122,7 @@ class Look(NamedTuple):
 
     @property
     def words(self) -> str:
-        return f"looks for {self.name}"
+        return f"looks up {self.name}"
 
 
 class Create(NamedTuple):
@@ -141,7 +141,7 @@ class Make(NamedTuple):
 
     @property
     def words(self) -> str:
-        return f"makes {self.file} with {self.word}"
+        return f"creates {self.file} with {self.word}"
 
 
 class Publish(NamedTuple):
@@ -174,7 +174,7 @@ class Delete(NamedTuple):
 
 
 class Append(NamedTuple):
-    """Append records with the name of the mount and a number, to a file opened for that."""
+    """Append records with the name of the mount and a number, to a file opened with O_APPEND."""
 
     file: str
     records: int
@@ -226,7 +226,7 @@ class Lock(NamedTuple):
 
 
 class TryLock(NamedTuple):
-    """The same without waiting; sees ``got it`` or ``refused``."""
+    """flock(2), exclusive and non-blocking; sees ``got it`` or ``refused``."""
 
     file: str
 
@@ -281,22 +281,21 @@ class Unmap(NamedTuple):
 
 
 class CutOff(NamedTuple):
-    """The mount works without its servers from now on. ``weak``: it uses them as little as it can,
-    as on a slow link."""
+    """Take the mount offline. ``weak``: make it weakly connected instead, as on a slow link."""
 
     weak: bool = False
 
     @property
     def words(self) -> str:
-        return "has a slow link" if self.weak else "is cut off"
+        return "has a slow link" if self.weak else "goes offline"
 
 
 class Reconnect(NamedTuple):
-    """The mount has its servers again. The step ends when they have all its changes."""
+    """Reconnect the mount. The step ends when all its changes are reintegrated."""
 
     @property
     def words(self) -> str:
-        return "is back, sends its changes"
+        return "reconnects, sends its changes"
 
 
 Action: TypeAlias = (
@@ -331,7 +330,7 @@ Action: TypeAlias = (
 
 
 class Step(NamedTuple):
-    """Mount ``who`` carries out ``action``. ``seen`` is the name of its observation."""
+    """Mount ``who`` executes ``action``. ``seen`` is the name of its observation."""
 
     who: int
     action: Action
@@ -341,7 +340,7 @@ class Step(NamedTuple):
 class Until(NamedTuple):
     """Mount ``who`` repeats ``action`` until it sees ``wanted``, which measures the staleness.
 
-    This is not judged: the step before it has shown what the mode allows.
+    This step does not affect the outcome, which the preceding step has determined.
     """
 
     who: int
@@ -356,7 +355,7 @@ class Race(NamedTuple):
 
 
 class KillLeader(NamedTuple):
-    """The metaserver that leads is killed (kill -9), and started again in the background."""
+    """Kill the leader with SIGKILL, and restart it in the background."""
 
 
 Part: TypeAlias = Step | Until | Race | KillLeader

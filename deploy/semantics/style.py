@@ -85,4 +85,4 @@ SHEET = (
     f":root {{ color-scheme: light dark; {_colours(_LIGHT)} }}\n"
     f"@media screen and (prefers-color-scheme: dark) {{ :root {{ {_colours(_DARK)} }} }}{_RULES}"
 )
-"""Paper is always light."""
+"""Printed pages always use the light colours."""

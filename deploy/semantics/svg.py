@@ -11,7 +11,7 @@ _BESIDE = 36
 _UNDER = 8
 """The distance of the text about round trips from the lines of the mount and the reply."""
 _TOLD = frozenset({"old", "new"})
-"""These observations have colours."""
+"""The observations that are shown in colour."""
 
 
 def drawn(timeline: Timeline, title: str) -> str:
@@ -85,7 +85,7 @@ def _value(value: str) -> str:
 
 
 def _question(question: Question) -> Iterator[str]:
-    """A line to the servers at the start, and one back at the end."""
+    """Draw a request line to the servers, and a reply line back."""
     x, to_x, top, bottom = question.x, question.to_x, question.top + 3, question.bottom - 3
     yield _segment("trip", x, top, to_x, top)
     yield _segment("trip back", to_x, bottom, x, bottom)
@@ -95,7 +95,8 @@ def _question(question: Question) -> Iterator[str]:
 
 
 def _count(question: Question) -> str:
-    """Drawn above all lines, because those of a race may cross."""
+    """Draw the round trip count. It is drawn after all lines, because the lines of a race may cross
+    it."""
     x = question.x + (_BESIDE if question.x < question.to_x else -_BESIDE)
     return _text(x, question.bottom - 3 - _UNDER, "count", question.words, "middle")
 

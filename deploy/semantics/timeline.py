@@ -1,8 +1,8 @@
-"""The layout of the picture of one run: time goes down, and each mount has a line. Pure.
+"""Lays out the diagram of one run: time runs downwards, and each mount has a line. Pure.
 
 It is a space-time diagram (Lamport 1978). The order of all starts and ends is exact, but distances
-are not to scale, because a step may take microseconds or seconds. So two steps overlap in the
-picture exactly when they did in the run.
+are not to scale, because a step may take microseconds or seconds. Two steps overlap in the diagram
+exactly if they overlapped in the run.
 """
 
 import textwrap
@@ -39,7 +39,7 @@ class Line(NamedTuple):
 
 
 class Text(NamedTuple):
-    """One line of a label. ``value``: the observation behind the words."""
+    """One line of a label. ``value``: the observation that follows the text."""
 
     words: str
     value: str = ""
@@ -82,7 +82,7 @@ class Mark(NamedTuple):
 
 
 class Absence(NamedTuple):
-    """A mount is cut off, or has a slow link."""
+    """An interval in which a mount is offline or weakly connected."""
 
     x: int
     top: int
@@ -97,7 +97,7 @@ class Moment(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """Everything in the picture, in pixels. ``bands``: the start and end of each race."""
+    """All elements of the diagram, in pixels. ``bands``: the start and end of each race."""
 
     width: int
     height: int
@@ -121,7 +121,7 @@ class _Lanes(NamedTuple):
 
 
 def lay_out(run: Run, mounts: int) -> Timeline:
-    """The picture of a run with this number of mounts."""
+    """Lay out the diagram of a run with the given number of mounts."""
     lanes = _lanes(mounts)
     rows = _rows(run.events)
     names = [Line(NAMES[who], x) for who, x in enumerate(lanes.xs)]
@@ -149,7 +149,8 @@ def lay_out(run: Run, mounts: int) -> Timeline:
 
 
 def _lanes(mounts: int) -> _Lanes:
-    """The servers are in the middle, so that no label is between them and a mount."""
+    """Position the lines. The servers are in the middle, so that no label lies between them and a
+    mount."""
     left = (mounts + 1) // 2
     space = LABEL_WIDTH + LABEL_GAP
     xs = [TIME_WIDTH + space * (who + 1) for who in range(left)]
@@ -218,7 +219,8 @@ def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
 def _absences(
     events: Sequence[Event], rows: Sequence[tuple[int, int]], lanes: _Lanes
 ) -> Iterator[Absence]:
-    """From the end of the step that cuts off a mount to the start of that which connects it."""
+    """Yield the offline intervals: from the end of a disconnect step to the start of the reconnect
+    step."""
     left: dict[int | None, int] = {}
     for event, (top, bottom) in zip(events, rows, strict=True):
         if event.words in _LEAVES:
@@ -248,5 +250,5 @@ def _bands(events: Sequence[Event], rows: Sequence[tuple[int, int]]) -> tuple[tu
 
 
 def width_of(mounts: int) -> int:
-    """The width of a picture with this number of mounts."""
+    """Return the width of a diagram with the given number of mounts."""
     return _lanes(mounts).width

@@ -59,6 +59,6 @@ def complaint(result: Result) -> str:
     if run is not None and run.outcome in (UNFORESEEN, FAILED):
         seen += f" ({', '.join(f'{name}: {value}' for name, value in run.seen.items())})"
     return (
-        f"{result.mode}, {result.test.name}: {seen}. Promised by {result.judge}:"
+        f"{result.mode}, {result.test.name}: {seen}. Guaranteed by {result.judge}:"
         f' "{result.guarantee.because}"'
     )
