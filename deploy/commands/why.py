@@ -54,7 +54,7 @@ def _attributes(values: dict[str, Any]) -> str:
         return f"not valid: revalidated on the next use ({seen}; {versions})"
     alone = ", exclusively" if values["exclusive"] else ""
     return (
-        f"valid {values['ground']}{alone}: for {_seconds(values['for_ms'])} more without contact"
+        f"valid {values['ground']}{alone}: for {_seconds(values['for_ms'])} more unless renewed"
         f" ({seen}; {versions})"
     )
 

@@ -131,7 +131,8 @@ MESSAGE_PASSING = Litmus(
 
 MESSAGE_PASSING_CLOSED = Litmus(
     name="message-passing-closed",
-    question="As message-passing, but A closes each file, and B opens each before reading.",
+    question="A writes and closes data (x), then a flag (y); B opens each. Can B see only the"
+    " flag?",
     source="RFC 7530 section 10.3.1 (close-to-open); Adve & Gharachorloo 1996",
     mounts=2,
     files=_XY,

@@ -40,7 +40,7 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     (here / "before").write_text("open")
     refused = server.tidefs("access", "add", cluster, "laptop", check=False)
     assert refused.returncode == Exit.WRONG
-    assert "close them first" in refused.stderr
+    assert "secure it first" in refused.stderr
 
     address = server.net.address("server")
     server.tidefs("access", "enable", cluster, "--address", address)

@@ -182,7 +182,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
 
     for lost, inviter in ((alpha, beta), (gamma, alpha)):
         wait_until(lambda: delta.all_work(7))
-        wait_until(lambda: ", all have their" in delta.run("status DIR", check=False).stdout)
+        wait_until(lambda: ", all fully replicated" in delta.run("status DIR", check=False).stdout)
         (old,) = [one["id"] for one in lost.servers() if one["name"] == "chunk-1"]
         lost.lose_disks()
         wait_until(

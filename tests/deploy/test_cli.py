@@ -101,7 +101,7 @@ def test_what_is_not_understood_is_a_usage_error(arguments, tmp_path, monkeypatc
         (["--metaservers", "0"], "between 1 and 9"),
         (["--metaservers", "-1"], "between 1 and 9"),
         (["--metaservers", "2"], "survive no more failures than 1"),
-        (["--metaservers", "4"], "have 3 or 5 of them"),
+        (["--metaservers", "4"], "use 3 or 5"),
         (["--metaservers", "11"], "between 1 and 9"),
         (["--chunkservers", "0"], "between 1 and"),
         (["--chunkservers", "1000"], "between 1 and"),
@@ -127,12 +127,12 @@ def test_a_foreign_directory_is_left_alone(command, tmp_path):
 def test_a_file_is_no_directory(tmp_path):
     path = tmp_path / "file"
     path.write_text("")
-    assert "is not a folder" in refused(Exit.FOREIGN, "up", path)
+    assert "is not a directory" in refused(Exit.FOREIGN, "up", path)
 
 
 def test_the_directory_above_must_exist(tmp_path):
     sentence = refused(Exit.FOREIGN, "up", tmp_path / "a" / "b")
-    assert "its parent folder does not exist" in sentence
+    assert "its parent directory does not exist" in sentence
 
 
 @pytest.mark.parametrize("command", ["down", "status"])

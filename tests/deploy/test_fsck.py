@@ -121,8 +121,8 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
     assert skipped["thing"] == "chunk-2"
     assert "start it" in skipped["reason"]
     said = cluster.call("fsck", cluster.directory, check=False).stdout
-    assert "not everything was looked at" in said
-    assert "not looked at: chunk-2: it is down" in said
+    assert "the check is incomplete" in said
+    assert "not checked: chunk-2: it is down" in said
     kill(cluster.pids()["meta-1"])
     done = cluster.call("fsck", cluster.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
@@ -147,7 +147,7 @@ def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until)
 
     run_with_client(target.way, check)
     assert report.close() == Exit.PARTLY
-    assert [target.with_names(one.thing) for one in report.skipped] == ["the bytes on chunk-2"]
+    assert [target.with_names(one.thing) for one in report.skipped] == ["the data on chunk-2"]
 
 
 def test_there_is_no_such_cluster(stage, tidefs_command):
@@ -305,7 +305,7 @@ def test_bytes_that_are_lost(make_cluster):
     assert (code, report["damaged_blocks"], report["repaired_blocks"]) == (Exit.WRONG, 2, 0)
     for one in report["findings"]:
         assert "/file" in one["thing"]
-        assert "its bytes are lost" in one["reason"]
+        assert "its data is lost" in one["reason"]
         assert "backup" in one["remedy"]
     point = cluster.mount("mnt", "--mode", "uncached")
     with (point / "file").open("rb") as file:
@@ -381,5 +381,5 @@ def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
     code, report = fsck(cluster, "--read")
     assert (code, report["findings"]) == (Exit.PARTLY, [])
     (skipped,) = report["skipped"]
-    assert skipped["thing"] == "the bytes on chunk-1"
+    assert skipped["thing"] == "the data on chunk-1"
     assert "earlier release" in skipped["reason"]

@@ -47,7 +47,7 @@ def source(processes, stage, monkeypatch, wait_until):
 @pytest.mark.mount
 @needs_fuse
 def test_a_laptop_is_let_in_while_a_metaserver_is_down(source, stage):
-    assert "machines that were let in" in call("status", source).stdout
+    assert "enrolled machines" in call("status", source).stdout
     token = re.search(r"(\w+)@", call("access", "add", source, "laptop").stdout)[1]
     laptop, (down,) = Laptop(stage, "laptop"), free_ports(1)
     laptop.mount(None, f"{token}@127.0.0.1:{down},{source}")

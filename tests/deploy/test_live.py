@@ -123,7 +123,7 @@ def test_a_chunkserver_is_no_metaserver(cluster, tidefs_command, wait_until):
 def test_another_shape_is_refused(cluster, tidefs_command):
     done = tidefs_command("up", cluster.directory, "--chunkservers", "5", check=False)
     assert done.returncode == Exit.USAGE
-    assert "made with 3" in done.stderr
+    assert "created with 3" in done.stderr
 
 
 def test_a_port_in_use(cluster, tidefs_command):

@@ -45,7 +45,7 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
     assert (servers["chunk-1"]["state"], servers["chunk-1"]["chunks"]) == ("empty", 0)
     assert (servers["chunk-3"]["labels"], servers["chunk-3"]["chunks"]) == (["rack=b"], 3)
     removed = chunkserver("remove", cluster.directory, "chunk-1").stdout
-    assert "chunk-1 is forgotten; its folder is kept as" in removed
+    assert "chunk-1 is forgotten; its directory is kept as" in removed
     assert [*cluster.pids("chunkserver")] == ["chunk-2", "chunk-3"]
     assert {name: (point / name).read_bytes() for name in bytes_of} == bytes_of
     cluster.umount(point)
@@ -60,9 +60,9 @@ def test_what_makes_no_sense_is_refused_before_anything_is_begun(make_cluster, c
     cluster = make_cluster(chunkservers=1)
     before = read(cluster.directory)
     for words, why in {
-        ("drain", "chunk-7"): "chunk-7 is no chunkserver of this cluster; there are: chunk-1",
+        ("drain", "chunk-7"): "chunk-7 is not a chunkserver of this cluster; there are: chunk-1",
         ("drain", "chunk-1", "chunk-1"): "chunk-1 is named twice",
-        ("remove", "meta-1"): "meta-1 is no chunkserver",
+        ("remove", "meta-1"): "meta-1 is not a chunkserver",
         ("add", "--count", "0"): "--count 0",
         ("add", "--count", "64"): "can have 64 at most",
         ("add", "--label", "rack"): "'rack' is not a label: write KEY=VALUE",
@@ -99,7 +99,7 @@ def test_an_interrupted_drain_goes_on(make_cluster, chunkserver, wait_until):
     asking = subprocess.Popen([*command, names[0]], stderr=subprocess.PIPE, text=True)
     assert "left" in asking.stderr.readline()
     asking.send_signal(signal.SIGINT)
-    assert f"the cluster goes on emptying {names[0]}" in asking.communicate()[1]
+    assert f"the cluster continues to drain {names[0]}" in asking.communicate()[1]
     assert asking.returncode == Exit.INTERRUPTED
     assert listed(chunkserver, cluster)[names[0]]["state"] == "draining"
     wait_until(lambda: listed(chunkserver, cluster)[names[0]]["state"] == "empty")

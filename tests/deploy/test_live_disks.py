@@ -205,7 +205,7 @@ def test_deleted_files_of_a_chunkserver_with_one_disk_are_reported_and_replaced(
     deleted = next(data.glob("chunks/*/*"))
     deleted.unlink()
     told = cluster.call("fsck", cluster.directory, "--read", check=False).stdout
-    assert "everything is right" not in told
+    assert "no errors remain" not in told
     wait_until(deleted.exists)
     shutil.rmtree(data)
     wait_until(lambda: alerts(cluster, "is down"))

@@ -71,7 +71,7 @@ def wipe(cluster, name):
 def agree(cluster, tidefs_command):
     """All members have the same state."""
     done = tidefs_command("cluster", "status", cluster.directory, "--verify", check=False)
-    return done.returncode == 0 and "are the same after record" in done.stdout
+    return done.returncode == 0 and "are the same after log entry" in done.stdout
 
 
 def test_up_status_down(stage, tidefs_command, wait_until):

@@ -53,4 +53,4 @@ def test_lowering_the_replica_count_needs_a_confirmation(make_cluster, tidefs_co
     assert cluster.healthy()["replicas"] == 2
     assert "is 1 (it was 2)" in set_count(1, "--yes").stdout
     assert cluster.healthy()["replicas"] == 1
-    assert "2 chunkservers, 1 copy of all data" in tidefs_command("up", cluster.directory).stdout
+    assert "2 chunkservers, 1 replica of all data" in tidefs_command("up", cluster.directory).stdout

@@ -217,7 +217,7 @@ def test_a_closed_cluster_is_restored_twice_on_new_machines(stage):
     refused(Exit.USAGE, "give --address", "backup", "restore", file, one, "--yes")
     said = call("backup", "restore", file, one, "--address", "127.0.0.1", "--yes").stdout
     call("cluster", "rejoin", first, re.search(r"rejoin DIR (\S+)", said)[1])
-    wait_until(lambda: says("all have their copies", "status", one))
+    wait_until(lambda: says("all fully replicated", "status", one))
     call("down", one)
 
     said = call("backup", "restore", file, two, "--address", "127.0.0.2", "--yes").stdout

@@ -64,7 +64,7 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
     data = os.urandom(3_000_000)
     (there / "large").write_bytes(data)
     subprocess.run(["sync", "-f", there], check=True)
-    wait_until(lambda: ", all have their copies" in status(beta))
+    wait_until(lambda: ", all fully replicated" in status(beta))
     alpha.tidefs("down", tide, "--force")
     (there / "meanwhile").write_text("alpha is down")
     assert (there / "large").read_bytes() == data

@@ -66,7 +66,7 @@ def office(laptop, standing):
 
 def test_a_mount_is_disconnected_and_connected_again_by_hand(laptop, office):
     said = laptop.call("disconnect").stdout
-    assert "disconnected, as ordered" in said
+    assert "disconnected, as requested" in said
     assert f"tidefs reconnect {laptop.point}" in said
     laptop.file.write_text("on the train")
     assert not office.exists()
@@ -93,7 +93,7 @@ def test_a_machine_that_starts_without_servers_goes_on(laptop):
     laptop.file.write_text("chapter 1")
     laptop.call("umount")
     laptop.cluster.down("--force")
-    assert "no server answers: what is on this machine can be used" in laptop.mount().stdout
+    assert "no server answers: cached files are available offline" in laptop.mount().stdout
     assert laptop.file.read_text() == "chapter 1"
     laptop.file.write_text("chapter 2")
     done = laptop.call("reconnect", check=False)
@@ -148,7 +148,7 @@ def test_only_who_has_mounted_gives_orders():
         done = machine.tidefs("disconnect", point, by=machine.root, check=False)
         assert done.returncode == Exit.LACKING
         assert f"was mounted by user {USER.pw_uid}" in done.stderr
-        assert "disconnected, as ordered" in machine.tidefs("disconnect", point).stdout
+        assert "disconnected, as requested" in machine.tidefs("disconnect", point).stdout
         machine.tidefs("umount", point)
     finally:
         machine.close()
@@ -233,9 +233,9 @@ def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
     assert " ago: later changes by others may be missing" in laptop.cluster.call(*status).stdout
     found = json.loads(laptop.cluster.call(*status, "--json").stdout)
     assert (found["current"], found["checked_ns"] > 0, found["age_ms"] >= 0) == (False, True, True)
-    assert "can be used without servers" in laptop.cluster.call("why", laptop.file).stdout
+    assert "offline     available" in laptop.cluster.call("why", laptop.file).stdout
     assert laptop.file.read_text() == "a long journey"
     laptop.cluster.call("hoard", "remove", laptop.file)
-    assert "nothing is on the list" in laptop.cluster.call("hoard", "list", laptop.point).stdout
+    assert "the hoard is empty" in laptop.cluster.call("hoard", "list", laptop.point).stdout
     done = laptop.cluster.call("hoard", "remove", laptop.file, check=False)
-    assert (done.returncode, "is not on the list" in done.stderr) == (Exit.WRONG, True)
+    assert (done.returncode, "is not in the hoard" in done.stderr) == (Exit.WRONG, True)

@@ -103,13 +103,13 @@ def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office
     assert notice in next(embedded.directory.glob("mounts/*other.log")).read_text()
 
     said = call("mount", *CODA, option, embedded.directory, point).stdout
-    assert "disconnected, as `tidefs disconnect` has ordered" in said
+    assert "disconnected, as requested with `tidefs disconnect`" in said
     assert f"the mount on {point} has 2 unsent changes" in call("reconnect", other).stdout
     assert not (office / "notes").exists()
     call("reconnect", point)
     assert (office / "notes").read_text() == "unsent"
     call("umount", point)
-    assert "ordered" not in call("mount", *CODA, option, embedded.directory, point).stdout
+    assert "as requested" not in call("mount", *CODA, option, embedded.directory, point).stdout
     assert "no cache has unsent work" in call("salvage").stdout
 
 

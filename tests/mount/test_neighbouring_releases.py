@@ -122,7 +122,7 @@ def test_metaservers_are_replaced_one_by_one(last_release, stage, wait_until):
     def same():
         said = this.call("cluster", "status", this.directory, "--verify", check=False)
         assert "differ" not in said.stdout, said.stdout
-        return said.returncode == 0 and "are the same after record" in said.stdout
+        return said.returncode == 0 and "are the same after log entry" in said.stdout
 
     writer = threading.Thread(target=write)
     writer.start()

@@ -83,7 +83,7 @@ def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
 
     said = snapshot("restore", directory, "first").stdout
     assert look(directory) == seen
-    assert "is as it was at first; what was there is in " in said
+    assert "is as it was at first; the previous state is in " in said
     before = Path(said.strip().rpartition(" ")[2])
     assert (before / "small").read_text() == "changed elsewhere"
     assert "is as it was at first\n" in snapshot("restore", directory, "first").stdout

@@ -99,7 +99,7 @@ def test_a_mount_is_cut_off_and_connected_again(on_local_disk):
     assert link.log == ["weak", "join"]
     words = [event.words for event in run.events]
     assert words[0] == "has a slow link"
-    assert words[-2] == "is back, sends its changes"
+    assert words[-2] == "reconnects, sends its changes"
 
 
 def test_what_is_not_measured_takes_no_time(on_local_disk):

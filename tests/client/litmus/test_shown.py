@@ -80,7 +80,7 @@ def test_the_table_says_what_is_wrong():
     assert cells[1] == ["already-open", "uncached", "ok", "new", "new x1", "0 ms", "1"]
     assert cells[2] == ["", "nfs", "NO", "new", "new x1, old x2", "3000 ms", "4"]
     text = " ".join(lines)
-    assert "FORBIDDEN: nfs, already-open: B keeps seeing the file as it was. Promised by" in text
+    assert "FORBIDDEN: nfs, already-open: B keeps seeing the file as it was. Guaranteed by" in text
     assert "every outcome that was seen is allowed" not in text
     assert list(tables.summary(ALL[2:]))[-1] == "every outcome that was seen is allowed"
 
@@ -90,7 +90,7 @@ def test_steps_in_words():
     assert first == "already-open, nfs: old"
     assert " ".join(lines[0].split()) == "0.0 ms B opens x (0.9 ms, 2 round trips)"
     assert " ".join(lines[5].split()) == "9.1 ms servers the leader is killed (0.8 ms)"
-    assert "B reads x again and again: new (3,000 ms, 1 round trip)" in lines[-1]
+    assert "B reads x repeatedly: new (3,000 ms, 1 round trip)" in lines[-1]
 
 
 def test_what_is_not_known_is_a_dash():
@@ -129,7 +129,7 @@ def test_the_page_needs_no_other_file(read):
 
 
 def test_the_page_says_what_was_seen(read):
-    assert "In 1 of 4 experiments a promise was broken." in read.text
+    assert "In 1 of 4 experiments a guarantee was violated." in read.text
     assert "3 experiments, and every outcome" not in read.text
     assert "/a & b, 2026-01-02 03:04 UTC, 3 rounds" in read.text
     for mode in ("nfs", "uncached"):
@@ -140,7 +140,7 @@ def test_the_page_says_what_was_seen(read):
     assert "forbidden: B keeps seeing the file as it was" in read.text
     assert "The old state was shown for 3000 ms." in read.text
     assert "not tried: give --kill-leader" in read.text
-    assert "As promised by strict:" in read.text
+    assert "As guaranteed by strict:" in read.text
     fine = Reader(page(HEADING, ALL[2:]))
     assert "every outcome is one that the mode allows" in fine.text
 

@@ -52,7 +52,7 @@ def test_a_belief_for_a_person():
         "locked": False,
     }
     text = "\n".join(why_lines("file", told))
-    assert "believed until a time: for 2.5 s more without news (seen 0.1 s ago; change 5" in text
+    assert "valid until a time: for 2.5 s more unless renewed (seen 0.1 s ago; change 5" in text
     assert "4,096 in memory, all on the servers; open here 1 time" in text
     assert "open(2), which revalidates" in text
     told["attributes"]["trusted"] = False
@@ -60,7 +60,7 @@ def test_a_belief_for_a_person():
     told["mode_set"] = "strict"
     text = "\n".join(why_lines("file", told))
     assert "mode nfs (strict is set for it)" in text
-    assert "not believed: asked again when needed" in text
+    assert "not valid: revalidated on the next use" in text
     assert "none in memory, 10 not yet on the servers; not open here" in text
 
 

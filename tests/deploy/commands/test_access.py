@@ -27,8 +27,8 @@ def run(*words, code=Exit.OK):
 
 
 def test_a_machine_is_let_in_for_some_time_and_removed(directory):
-    assert "everybody who can reach the ports" in run("list", directory)
-    assert "close them first" in run("add", directory, "laptop", code=Exit.WRONG)
+    assert "anyone who can reach the ports" in run("list", directory)
+    assert "secure it first" in run("add", directory, "laptop", code=Exit.WRONG)
     assert "--address HOST" in run("enable", directory)
     said = run("enable", directory, "--address", "127.0.0.5")
     assert f"tidefs access add {directory} NAME" in said

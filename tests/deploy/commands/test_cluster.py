@@ -190,14 +190,14 @@ class TestStatus:
         report, exit_code = report_of(group)
         assert exit_code == Exit.WRONG
         assert report["leader"] == group.members[1].id
-        assert "still believes that it leads in term 3" in report["problems"][0]
+        assert "still acts as the leader of term 3" in report["problems"][0]
 
     def test_one_that_waits_to_join(self, group_of):
         group = group_of(1, joining=1)
         source = ",".join(one.address for one in group.members)
         result = CliRunner().invoke(tidefs, ["cluster", "status", source])
         assert result.exit_code == Exit.WRONG
-        assert "is no member of the group" in result.output
+        assert "is not a member of the group" in result.output
 
 
 def test_whose_address_is_anothers_now_is_down(group_of):
@@ -249,7 +249,7 @@ class TestVerify:
         report, exit_code = report_of(group, "--verify")
         assert exit_code == Exit.WRONG
         assert report["verification"]["agree"] is False
-        assert "the states differ after record 100" in report["problems"][0]
+        assert "the states differ after log entry 100" in report["problems"][0]
 
     def test_one_is_behind_for_ever(self, group_of, monkeypatch):
         monkeypatch.setattr("tidefs.deploy.admin.state_digests.VERIFY_PAUSE_MS", 0)
@@ -383,8 +383,8 @@ class TestAdd:
             "add", group, *(f"--address={one.address}" for one in group.members[1:]),
             "--timeout", "700ms",
         )  # fmt: skip
-        assert "is being sent a snapshot of 60 records" in result.output
-        assert "has 55 of 100 records" in result.output
+        assert "is being sent a checkpoint of 60 log entries" in result.output
+        assert "has 55 of 100 log entries" in result.output
         assert result.exit_code == Exit.UNREACHABLE, "the leader never said that it is done"
         assert "may still be completed" in result.output
         assert "repeat the command" in result.output
@@ -443,7 +443,7 @@ class TestRemove:
         assert "does not answer: start it" in words
 
     def test_the_beginning_of_an_id_must_be_one_members(self, group_of):
-        assert "beginning of several ids" in refused(Exit.USAGE, "remove", group_of(3), "0000")
+        assert "prefix of several ids" in refused(Exit.USAGE, "remove", group_of(3), "0000")
 
     def test_those_that_are_gone_are_gone(self, group_of):
         group = group_of(5)

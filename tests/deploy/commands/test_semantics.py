@@ -105,7 +105,7 @@ def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_comma
     assert done.returncode == Exit.WRONG
     for name in ("already-open", "store-buffering"):
         assert f"FORBIDDEN: nfs, {name}: " in done.stdout
-    assert "Promised by strict" in " ".join(done.stdout.split())
+    assert "Guaranteed by strict" in " ".join(done.stdout.split())
     assert max(map(len, done.stdout.splitlines())) <= 100
 
 
@@ -125,7 +125,7 @@ def test_a_mount_is_cut_off(make_cluster, tidefs_command, nothing_is_left):
     assert found["cut-off-both-write", "coda"]["observed"] == {"both": 1}
     assert found["slow-link", "coda"]["observed"] == {"later": 1}
     does = [step["does"] for step in found["cut-off-both-write", "coda"]["steps"]]
-    assert does.index("is cut off") < does.index("is back, sends its changes")
+    assert does.index("goes offline") < does.index("reconnects, sends its changes")
     assert report.read_text().count("waits for its servers") == 2
     nothing_is_left(cluster)
 
@@ -183,7 +183,7 @@ def test_mistakes(tmp_path):
     assert "there is no cluster" in refused(Exit.FOREIGN, tmp_path / "none")
     assert not (tmp_path / "none").exists()
     address = "127.0.0.1:1"
-    assert "give the folder of the cluster" in refused(Exit.USAGE, address, "--kill-leader")
+    assert "give the cluster directory" in refused(Exit.USAGE, address, "--kill-leader")
     assert "there is no mode 'telepathic'" in refused(
         Exit.USAGE, address, "--modes", "nfs,telepathic"
     )

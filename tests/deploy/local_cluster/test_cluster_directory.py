@@ -112,7 +112,7 @@ def test_a_crash_while_making_it_leaves_nothing_in_the_way(tmp_path):
         ("version = 2", "version = 5", "use the version that wrote it"),
         ("version = 2", "version = 0", "version is 0"),
         ("version = 2", "", "version"),
-        ("replicas = 3", "replicas = 4", "4 copies need as many chunkservers"),
+        ("replicas = 3", "replicas = 4", "4 replicas need as many chunkservers"),
         ("replicas = 3", 'replicas = "three"', "replicas"),
         ("replicas = 3", "replicas = 3\nreplicsa = 3", "replicsa"),
         ('name = "chunk-2"', 'name = "chunk-1"', "the same name"),

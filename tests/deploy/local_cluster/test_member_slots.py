@@ -124,7 +124,7 @@ class TestLoss:
         with pytest.raises(Failure) as caught:
             cluster.start(say_nothing, only=["meta-1"])
         assert caught.value.exit_code == Exit.FOREIGN
-        assert "restore the folder from a backup" in caught.value.message
+        assert "restore the directory from a backup" in caught.value.message
 
 
 def test_a_port_in_use_keeps_one_of_three_down_and_not_the_others(cluster):
