@@ -13,6 +13,7 @@ from ..console import count, say
 @click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")
 @click.argument("source", metavar="SOURCE")
 @click.option(
+    "--replicas",
     "--copies",
     "replicas",
     type=click.IntRange(1, REPLICAS_MAX),

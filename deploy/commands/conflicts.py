@@ -25,6 +25,8 @@ from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
 ALL = "all"
+ALIASES = {"local": OURS, "remote": THEIRS}
+"""The glossary's names for the released resolutions."""
 
 _number = click.argument("number", metavar="NUMBER", type=int)
 _as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
@@ -158,10 +160,12 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
     from `tidefs conflicts list`, or `all`, followed by the resolution:
 
     \b
-    tidefs conflicts resolve MOUNT 3 ours      the local version replaces the remote one
-    tidefs conflicts resolve MOUNT 3 theirs    the local version is deleted
+    tidefs conflicts resolve MOUNT 3 local     the local version replaces the remote one
+    tidefs conflicts resolve MOUNT 3 remote    the local version is deleted
     tidefs conflicts resolve MOUNT all both    both versions keep their current names
     tidefs conflicts resolve MOUNT 3 --with 'git merge-file'
+
+    `ours` is a synonym of `local`, and `theirs` of `remote`.
 
     A conflict stays unresolved if one of its versions has changed since it arose; check with
     `tidefs conflicts diff`, then use --force or `both`. For a change that the servers refused,
@@ -172,6 +176,7 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
     changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
     """
     numbers, way = (which, "") if program is not None else (which[:-1], which[-1])
+    way = ALIASES.get(way, way)
     if program is None and (way not in (OURS, THEIRS, BOTH) or not numbers):
         raise Failure(
             Exit.USAGE,

@@ -24,6 +24,7 @@ derives the helper name from that type."""
 
 @click.command(name="install-helpers")
 @click.option(
+    "--directory",
     "--folder",
     "directory",
     type=click.Path(path_type=Path, file_okay=False),

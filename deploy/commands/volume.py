@@ -65,7 +65,9 @@ _source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
 _json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 _nowhere = click.option(
+    "--detached",
     "--nowhere",
+    "nowhere",
     is_flag=True,
     help="Attach the volume to no directory. Its files are preserved, but have no path in the"
     " directory tree.",
@@ -82,7 +84,9 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
             f" {NONE}: the default, {DEFAULT_MODE}.",
         ),
         click.option(
+            "--replicas",
             "--copies",
+            "copies",
             metavar="N",
             callback=number_or_none,
             help=f"The number of replicas of each chunk in the volume; {NONE}: the replica count"
