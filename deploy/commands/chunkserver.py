@@ -93,8 +93,8 @@ def add(source: str, number: int, labels: tuple[str, ...]) -> None:
 def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
     """Move all replicas off chunkservers, and wait until the chunkservers are empty.
 
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
-    chunkserver is specified by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
+    selects a chunkserver by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
     prefix of at least 4 digits.
 
     If the command is interrupted, the drain continues. Repeat the command to wait again.
@@ -109,8 +109,8 @@ def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
 def remove(source: str, servers: tuple[str, ...]) -> None:
     """Stop and remove chunkservers that are drained or permanently lost.
 
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
-    chunkserver is specified by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
+    selects a chunkserver by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
     prefix of at least 4 digits.
 
     The command fails if one of the chunkservers may hold the last replica of a chunk.

@@ -148,9 +148,9 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
 def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     """Remove metaservers from the group permanently.
 
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
-    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
-    prefix of at least 4 digits.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
+    selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
+    of at least 4 digits.
 
     The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
     stopped, and their data directories are preserved under another name.
@@ -172,9 +172,9 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
 def replace(source: str, member: str, address: str | None, timeout_ms: int) -> None:
     """Replace a metaserver whose disk or machine is lost.
 
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
-    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
-    prefix of at least 4 digits.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
+    selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
+    of at least 4 digits.
 
     Without --address, run the command on the machine of the new metaserver, with its cluster
     directory as SOURCE. Any remains of the old data directory are preserved under another name.
@@ -230,9 +230,9 @@ def readdress(
 def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     """Transfer the leadership to another metaserver.
 
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). A
-    metaserver is specified by name (meta-1, or HOST:meta-1 on another machine), host, id, or id
-    prefix of at least 4 digits. Default: the running follower with the most up-to-date log.
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
+    selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
+    of at least 4 digits. Default: the running follower with the most up-to-date log.
     """
     _tell(membership_commands.transfer(Target(source), member, timeout_ms))
 

@@ -156,8 +156,9 @@ def diff(mount_point: str, number: int) -> None:
 def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force: bool) -> None:
     """Resolve conflicts by keeping the local version, the remote version, both, or a merge.
 
-    MOUNT is the mount point of a mount in mode coda, or any path below it. Give conflict numbers
-    from `tidefs conflicts list`, or `all`, followed by the resolution:
+    MOUNT is the mount point of a mount in mode coda, or any path below it. Each NUMBER is a
+    conflict number from `tidefs conflicts list`; `all` selects every conflict. The last argument is
+    the resolution, unless --with is given:
 
     \b
     tidefs conflicts resolve MOUNT 3 local     the local version replaces the remote one
